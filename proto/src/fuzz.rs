@@ -66,9 +66,8 @@ mod tests {
     #[test]
     fn changed_messages_are_refused_or_survive_a_round_trip() {
         for line in include_str!("../tests/golden/messages.txt").lines() {
-            let hex = line.split_once(' ').unwrap().1;
-            let bytes = (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap());
-            with_each_byte_changed(&bytes.collect::<Vec<_>>(), wire);
+            let bytes = dfs_golden::Line::parse(line).unwrap().encoded();
+            with_each_byte_changed(&bytes, wire);
         }
     }
 

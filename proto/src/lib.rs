@@ -3,6 +3,9 @@
 //! This crate does no IO, reads no clock and draws no random number. The messages and the reasons
 //! behind them are told in `proto/PROTOCOL.md`.
 
+// The code of `#[tagged]` names this crate.
+extern crate self as dfs_proto;
+
 pub mod attr;
 pub mod capability;
 pub mod chunk;
@@ -29,6 +32,7 @@ pub mod release;
 pub mod repair_limit;
 pub mod settings;
 pub mod stuck;
+pub mod tags;
 pub mod trash;
 pub mod version;
 pub mod xattr;

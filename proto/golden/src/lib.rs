@@ -1,30 +1,33 @@
-//! Golden bytes of encoded types, for the tests of the other crates.
+//! Golden bytes of encoded types, for the tests of the other crates. `docs/testing.md` describes their use.
 //!
-//! The encoding is positional, so a variant or field that moves breaks older peers and stored data without any compiler
-//! error. A golden file has one line for each sample: a type, the [path](sample) to a variant inside it, and the bytes.
-//! Together the samples contain every variant of every enum in the listed types, at any depth.
+//! The encoding has no names, so a changed tag or a moved field breaks older peers and stored data without any compiler
+//! error. Each [line](Line) of a golden file has a type, recorded bytes, and as its label the value that they stand for. The
+//! bytes must decode to that value, and encode to themselves again. Together the lines contain every variant of every enum
+//! in the listed types, at any depth.
 //!
-//! With `DFS_UPDATE_GOLDEN` set, a test adds the samples that its file lacks. It never changes an existing line.
+//! `DFS_UPDATE_GOLDEN=add` appends the lines that a file lacks, and `DFS_UPDATE_GOLDEN=relabel` rewrites the labels after a
+//! rename. Neither changes recorded bytes.
 
+mod line;
+mod print;
 mod sample;
 
 use std::any::TypeId;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::fmt::Debug;
+use std::error::Error;
 use std::path::Path;
 
 use dfs_proto::codec;
-use dfs_proto::release::{PREVIOUS_ENUMS, new_variant};
+use dfs_proto::release::{PREVIOUS_RULES, new_variant};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub use line::Line;
+use line::RETIRED;
+use print::{Printed, print};
 use sample::{Choice, sample};
 
-/// Enums of other libraries. The upgrade gate does not list them, because dfs adds no variant to them.
-const FOREIGN_ENUMS: [&str; 5] = ["AppendEntriesResponse", "EntryPayload", "IpAddr", "Result", "SocketAddr"];
-
-/// The hex of each sample, by its name.
-type Lines = BTreeMap<String, String>;
+type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
 /// The types of one golden file.
 #[derive(Default)]
@@ -32,143 +35,158 @@ pub struct Golden {
     types: BTreeMap<&'static str, Type>,
 }
 
-/// Returns the sample with the variants on a path.
-type Sampler = dyn Fn(&str) -> Result<Sample, String>;
+/// Returns the bytes of a sample with the variants on a path, and the enums in it.
+type Sampler = fn(&str) -> Result<(Vec<u8>, Vec<Choice>)>;
 
 struct Type {
     id: TypeId,
-    sample: Box<Sampler>,
+    decode: fn(&[u8]) -> Result<Decoded>,
+    sample: Sampler,
+    /// The encoding of a value that the test has given, in place of samples.
+    given: Option<Vec<u8>>,
     /// Whether the previous release receives values of this type, if they pass the upgrade gate.
     is_gated: bool,
 }
 
-struct Sample {
-    hex: String,
-    choices: Vec<Choice>,
-    passes_gate: bool,
+struct Decoded {
+    printed: Printed,
+    encoded_again: Vec<u8>,
+    is_new: bool,
 }
 
 impl Golden {
     /// Adds a type that passes through the upgrade gate, [`new_variant`], before the previous release can receive it.
     pub fn gated<T: Serialize + DeserializeOwned + 'static>(&mut self) -> &mut Golden {
-        self.add::<T>(short_name::<T>(), Box::new(sample_of::<T>), true)
+        self.add::<T>(short_name::<T>(), None, true)
     }
 
     /// Adds a type that the upgrade gate does not see, such as a row.
     pub fn ungated<T: Serialize + DeserializeOwned + 'static>(&mut self) -> &mut Golden {
-        self.add::<T>(short_name::<T>(), Box::new(sample_of::<T>), false)
+        self.add::<T>(short_name::<T>(), None, false)
     }
 
-    /// Adds one given value, for a type whose encoding shows the sampler no field names.
-    pub fn value<T>(&mut self, name: &'static str, value: T) -> &mut Golden
+    /// Adds one given value, for a type whose encoding shows no field names.
+    pub fn value<T: Serialize + DeserializeOwned + 'static>(&mut self, name: &'static str, value: T) -> &mut Golden {
+        self.add::<T>(name, Some(codec::encode(&value).expect("the value can be encoded")), false)
+    }
+
+    fn add<T>(&mut self, name: &'static str, given: Option<Vec<u8>>, is_gated: bool) -> &mut Golden
     where
-        T: Serialize + DeserializeOwned + PartialEq + Debug + 'static,
+        T: Serialize + DeserializeOwned + 'static,
     {
-        assert_eq!(codec::decode::<T>(&codec::encode(&value).unwrap()).unwrap(), value);
-        self.add::<T>(name, Box::new(move |_| encoded(&value, Vec::new())), false)
-    }
-
-    fn add<T: 'static>(&mut self, name: &'static str, sample: Box<Sampler>, is_gated: bool) -> &mut Golden {
         let id = TypeId::of::<T>();
-        let earlier = self.types.insert(name, Type { id, sample, is_gated });
+        let earlier =
+            self.types.insert(name, Type { id, decode: decode::<T>, sample: sample_of::<T>, given, is_gated });
         assert!(earlier.is_none_or(|earlier| earlier.id == id), "two types are called {name}");
         self
     }
 
     /// # Panics
-    /// If an encoding differs from the file, the file lacks a variant, or the upgrade gate does not know an enum.
+    /// If an encoding differs from the file, the file lacks a variant, or an addition passes the upgrade gate.
     pub fn check(&self, file: &Path) {
         let text = std::fs::read_to_string(file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
-        let lines = text.lines().map(|line| line.split_once(' ').unwrap_or((line, "")));
-        let mut lines: Lines = lines.map(|(name, hex)| (name.to_owned(), hex.to_owned())).collect();
-        if std::env::var_os("DFS_UPDATE_GOLDEN").is_some() {
-            lines.extend(self.missing(&lines));
-            let text = lines.iter().map(|(name, hex)| format!("{name} {hex}").trim_end().to_owned() + "\n");
-            std::fs::write(file, text.collect::<String>()).expect("the golden file is writable");
+        let parse = |line| Line::parse(line).unwrap_or_else(|| panic!("{}: malformed line {line}", file.display()));
+        let mut lines: Vec<Line> = text.lines().map(parse).collect();
+        if let Ok(mode) = std::env::var("DFS_UPDATE_GOLDEN") {
+            match mode.as_str() {
+                "add" => lines.extend(self.missing(&lines)),
+                "relabel" => self.relabel(&mut lines),
+                _ => panic!("set DFS_UPDATE_GOLDEN to `add` or `relabel`"),
+            }
+            let text: String = lines.iter().map(|line| line.to_string() + "\n").collect();
+            std::fs::write(file, text).expect("the golden file is writable");
         }
         let faults = self.faults(&lines);
-        assert!(faults.is_empty(), "{}:\n{}", file.display(), Vec::from_iter(faults).join("\n"));
+        assert!(faults.is_empty(), "{}:\n{}", file.display(), faults.join("\n"));
     }
 
-    fn faults(&self, lines: &Lines) -> BTreeSet<String> {
-        let mut faults = BTreeSet::new();
-        for (name, hex) in lines {
-            match self.sample(name) {
-                Err(error) => faults.extend([format!("{name}: {error}")]),
-                Ok(sample) if sample.hex != *hex => faults.extend([format!("{name}: the encoding has changed")]),
-                Ok(sample) if sample.passes_gate && self.types[split(name).0].is_gated => {
-                    faults.extend(sample.choices.iter().filter_map(gate_fault));
+    fn relabel(&self, lines: &mut [Line]) {
+        for line in lines.iter_mut().filter(|line| line.label != RETIRED) {
+            if let Ok((_, decoded)) = self.decode(line) {
+                line.label = decoded.printed.text;
+            }
+        }
+    }
+
+    fn faults(&self, lines: &[Line]) -> Vec<String> {
+        let changed = lines.iter().filter_map(|line| Some(format!("{}: {line}", self.verify(line).err()?)));
+        let missing = self.missing(lines).into_iter().map(|line| format!("DFS_UPDATE_GOLDEN=add records: {line}"));
+        changed.chain(missing).collect()
+    }
+
+    fn verify(&self, line: &Line) -> Result<()> {
+        if line.label == RETIRED && self.types.contains_key(&*line.root) {
+            return self.decode(line).map_or(Ok(()), |_| Err("a retired tag is in use again".into()));
+        }
+        let (root, decoded) = self.decode(line)?;
+        let is_new = line.since > PREVIOUS_RULES;
+        let fault = if decoded.encoded_again != line.encoded() || root.given.iter().any(|given| *given != line.bytes) {
+            "the encoding has changed".to_owned()
+        } else if decoded.printed.text != line.label {
+            format!("the bytes now mean {}", decoded.printed.text)
+        } else if root.is_gated && is_new && !decoded.is_new {
+            format!("the previous release cannot decode this, so it needs #[since({})]", line.since)
+        } else if root.is_gated && !is_new && decoded.is_new {
+            "the upgrade gate refuses this, although the previous release has it".to_owned()
+        } else {
+            return Ok(());
+        };
+        Err(fault.into())
+    }
+
+    fn decode(&self, line: &Line) -> Result<(&Type, Decoded)> {
+        let root = self.types.get(&*line.root).ok_or("the test lists no type of this name")?;
+        Ok((root, (root.decode)(&line.encoded())?))
+    }
+
+    /// The lines to add, so that every type has one and every variant occurs in one. A variant that can reach the previous
+    /// release must occur in a line that can, or an addition could hide inside another that the gate holds back.
+    fn missing(&self, lines: &[Line]) -> Vec<Line> {
+        let mut covered = BTreeSet::new();
+        let mut cover = |root: &Type, decoded: &Decoded| {
+            let before = covered.len();
+            for variant in &decoded.printed.variants {
+                covered.extend([(*variant, false), (*variant, root.is_gated && !decoded.is_new)]);
+            }
+            covered.len() > before
+        };
+        for (root, decoded) in lines.iter().filter_map(|line| self.decode(line).ok()) {
+            cover(root, &decoded);
+        }
+        let (mut explored, mut missing) = (BTreeSet::new(), Vec::new());
+        let mut wanted: VecDeque<_> = self.types.keys().map(|name| (*name, String::new())).collect();
+        while let Some((name, path)) = wanted.pop_front() {
+            let root = &self.types[name];
+            let sampled = root.given.clone().map_or_else(|| (root.sample)(&path), |given| Ok((given, Vec::new())));
+            let (bytes, choices) = sampled.unwrap_or_else(|error| panic!("{name}{path}: {error}"));
+            let decoded = (root.decode)(&bytes).unwrap_or_else(|error| panic!("{name}{path}: {error}"));
+            for choice in choices {
+                // Two enums can have one name.
+                if explored.insert((choice.name, choice.variants, root.is_gated && !decoded.is_new)) {
+                    wanted.extend(choice.variants.iter().map(|variant| (name, choice.path_of(variant))));
                 }
-                Ok(_) => {}
+            }
+            if cover(root, &decoded) || (path.is_empty() && !lines.iter().any(|line| line.root == name)) {
+                let (since, label) = (PREVIOUS_RULES + 1, decoded.printed.text);
+                missing.push(Line { root: name.to_owned(), tags: Vec::new(), bytes, since, label });
             }
         }
-        let missing = self.missing(lines).into_keys();
-        faults.extend(missing.map(|name| format!("{name}: run this test with DFS_UPDATE_GOLDEN=1 to add it")));
-        faults
-    }
-
-    /// The samples to add, so that every type has one and every variant occurs in one.
-    fn missing(&self, lines: &Lines) -> Lines {
-        let mut choices: VecDeque<(&str, Choice)> = VecDeque::new();
-        for name in lines.keys() {
-            let found = self.sample(name).map_or(Vec::new(), |sample| sample.choices);
-            choices.extend(found.into_iter().map(|choice| (split(name).0, choice)));
-        }
-        // Two enums can have one name.
-        let identity = |choice: &Choice, variant: &'static str| (choice.name, choice.variants, variant);
-        let mut covered: BTreeSet<_> = choices.iter().map(|(_, choice)| identity(choice, choice.chosen)).collect();
-        let unsampled = self.types.keys().filter(|root| !lines.keys().any(|name| split(name).0 == **root));
-        let mut wanted: VecDeque<_> = unsampled.map(|root| (*root, String::new())).collect();
-        let mut missing = Lines::new();
-        loop {
-            while let Some((root, path)) = wanted.pop_front() {
-                let name = format!("{root}{}", path.replace('/', "::"));
-                let sample = self.sample(&name).unwrap_or_else(|error| panic!("{name}: {error}"));
-                covered.extend(sample.choices.iter().map(|choice| identity(choice, choice.chosen)));
-                choices.extend(sample.choices.into_iter().map(|choice| (root, choice)));
-                missing.insert(name, sample.hex);
-            }
-            let Some((root, choice)) = choices.pop_front() else { return missing };
-            let uncovered = choice.variants.iter().filter(|variant| covered.insert(identity(&choice, variant)));
-            wanted.extend(uncovered.map(|variant| (root, choice.path_of(variant))));
-        }
-    }
-
-    fn sample(&self, name: &str) -> Result<Sample, String> {
-        let (root, path) = split(name);
-        (self.types.get(root).ok_or("the type was removed or renamed")?.sample)(&path.replace("::", "/"))
+        missing
     }
 }
 
-/// The gate finds enums by name, and lets all variants of an enum that it does not know pass.
-fn gate_fault(Choice { name, variants, .. }: &Choice) -> Option<String> {
-    match PREVIOUS_ENUMS.iter().find(|(known, ..)| known == name) {
-        None if FOREIGN_ENUMS.contains(name) => None,
-        None => Some(format!("{name}: the previous release can receive this enum, but PREVIOUS_ENUMS lacks it")),
-        Some((_, count, last)) if variants.get(..*count as usize).and_then(<[_]>::last) == Some(last) => None,
-        Some((_, count, last)) => Some(format!("{name}: PREVIOUS_ENUMS expects {last} as variant number {count}")),
-    }
+fn sample_of<T: Serialize + DeserializeOwned>(path: &str) -> Result<(Vec<u8>, Vec<Choice>)> {
+    let (value, choices) = sample::<T>(path)?;
+    Ok((codec::encode(&value)?, choices))
 }
 
-fn sample_of<T: Serialize + DeserializeOwned>(path: &str) -> Result<Sample, String> {
-    let (value, choices) = sample::<T>(path).map_err(|error| error.to_string())?;
-    encoded(&value, choices)
-}
-
-/// Fails unless the bytes decode without loss.
-fn encoded<T: Serialize + DeserializeOwned>(value: &T, choices: Vec<Choice>) -> Result<Sample, String> {
-    let bytes = codec::encode(value).map_err(|error| error.to_string())?;
-    let again = codec::decode::<T>(&bytes).and_then(|decoded| codec::encode(&decoded));
-    if again.map_err(|error| error.to_string())? != bytes {
-        return Err("decoding changes the value".to_owned());
-    }
-    let hex = bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat();
-    Ok(Sample { hex, choices, passes_gate: new_variant(value).is_none() })
-}
-
-/// The type and the path in the name of a sample.
-fn split(name: &str) -> (&str, &str) {
-    name.split_at(name.find([':', '.']).unwrap_or(name.len()))
+fn decode<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<Decoded> {
+    let value = codec::decode::<T>(bytes)?;
+    Ok(Decoded {
+        printed: print(&value)?,
+        encoded_again: codec::encode(&value)?,
+        is_new: new_variant(&value).is_some(),
+    })
 }
 
 /// The name of a type without its module and parameters.
@@ -180,52 +198,89 @@ fn short_name<T>() -> &'static str {
 
 #[cfg(test)]
 mod tests {
+    use dfs_proto::tags::tagged;
+    use serde::Deserialize;
+
     use super::*;
 
-    /// The faults that the types of `after` show against the golden lines of those of `before`.
-    macro_rules! faults {
-        ($add:ident, before { $($before:item)* } after { $($after:item)* }) => {{
-            let before = golden!($add, $($before)*);
-            let lines = before.missing(&Lines::new());
-            assert_eq!(before.faults(&lines), BTreeSet::new());
-            Vec::from_iter(golden!($add, $($after)*).faults(&lines))
-        }};
-    }
-
+    /// The golden set of the type `Root` among these items.
     macro_rules! golden {
-        ($add:ident, $($item:item)*) => {{
-            $(#[derive(Serialize, serde::Deserialize)] $item)*
+        ($($item:item)*) => {{
+            $($item)*
             let mut golden = Golden::default();
-            golden.$add::<Root>();
+            golden.gated::<Root>();
             golden
         }};
     }
 
-    #[test]
-    fn swapped_variants_and_fields_are_found_at_any_depth() {
-        let variants = faults!(ungated,
-            before { struct Root { a: Outer } enum Outer { A, B(Inner) } enum Inner { X, Y, Z } }
-            after { struct Root { a: Outer } enum Outer { A, B(Inner) } enum Inner { X, Z, Y } });
-        assert_eq!(variants, ["Root.a::B::Y: the encoding has changed", "Root.a::B::Z: the encoding has changed"]);
-        let fields = faults!(ungated,
-            before { struct Root(Outer); enum Outer { A, B(Inner) } enum Inner { X, Y { one: u64, two: u64 } } }
-            after { struct Root(Outer); enum Outer { A, B(Inner) } enum Inner { X, Y { two: u64, one: u64 } } });
-        assert_eq!(fields, ["Root::B::Y: the encoding has changed"]);
+    /// The lines of a type that the previous release has.
+    fn released(golden: &Golden) -> Vec<Line> {
+        let lines: Vec<_> = golden.missing(&[]).into_iter().map(|line| Line { since: 0, ..line }).collect();
+        assert_eq!(golden.faults(&lines), [""; 0]);
+        lines
+    }
+
+    #[track_caller]
+    fn assert_faults(golden: &Golden, lines: &[Line], beginnings: &[&str]) {
+        let faults = golden.faults(lines);
+        let is_expected = faults.iter().zip(beginnings).all(|(fault, beginning)| fault.starts_with(beginning));
+        assert!(is_expected && faults.len() == beginnings.len(), "{faults:#?}");
     }
 
     #[test]
-    fn an_appended_variant_needs_a_line_and_a_removed_one_is_found() {
-        let appended = faults!(ungated, before { enum Root { A, B } } after { enum Root { A, B, C } });
-        assert_eq!(appended, ["Root::C: run this test with DFS_UPDATE_GOLDEN=1 to add it"]);
-        let removed = faults!(ungated, before { enum Root { A, B } } after { enum Root { A } });
-        assert_eq!(removed, ["Root::B: a variant or field on this path was removed or renamed"]);
+    fn swapped_tags_and_fields_are_found_at_any_depth() {
+        let lines = released(&golden! {
+            #[derive(Serialize, Deserialize)] enum Root { A, B(Inner) }
+            #[derive(Serialize, Deserialize)] enum Inner { X, Y, Z { one: u64, two: u64 } }
+        });
+        let reordered = golden! {
+            #[tagged] enum Root { B(Inner) = 1, A = 0 }
+            #[tagged] enum Inner { Z { one: u64, two: u64 } = 2, Y = 1, X = 0 }
+        };
+        assert_faults(&reordered, &lines, &[]);
+        let swapped = golden! {
+            #[tagged] enum Root { A = 0, B(Inner) = 1 }
+            #[tagged] enum Inner { X = 1, Y = 0, Z { two: u64, one: u64 } = 2 }
+        };
+        let meanings = ["the bytes now mean B(Y)", "the bytes now mean B(X)", "the bytes now mean B(Z(two="];
+        assert_faults(&swapped, &lines, &meanings);
     }
 
     #[test]
-    fn a_renamed_enum_cannot_escape_the_upgrade_gate() {
-        let faults = faults!(gated,
-            before { struct Root(LockMode); enum LockMode { Shared, Exclusive } }
-            after { struct Root(Renamed); enum Renamed { Shared, Exclusive } });
-        assert_eq!(faults, ["Renamed: the previous release can receive this enum, but PREVIOUS_ENUMS lacks it"]);
+    fn a_rename_changes_only_the_labels() {
+        let before = released(&golden! { #[tagged] enum Root { A { one: u8 } = 0 } });
+        let (renamed, mut after) = (golden! { #[tagged] enum Root { B { two: u8 } = 0 } }, before.clone());
+        assert_faults(&renamed, &before, &["the bytes now mean B(two="]);
+        renamed.relabel(&mut after);
+        assert_faults(&renamed, &after, &[]);
+        assert_eq!(after[0].bytes, before[0].bytes);
+    }
+
+    #[test]
+    fn an_addition_needs_a_line_and_must_not_pass_the_gate() {
+        let before = released(&golden! { #[tagged] enum Root { A(Inner) = 0 } #[tagged] enum Inner { X = 0 } });
+        let gated = golden! {
+            #[tagged] enum Root { A(Inner) = 0 }
+            #[tagged] enum Inner { X = 0, #[since(1000)] Y = 1 }
+        };
+        assert_faults(&gated, &before, &["DFS_UPDATE_GOLDEN=add"]);
+        assert_faults(&gated, &[before.clone(), gated.missing(&before)].concat(), &[]);
+        // `Y` is held back inside `B`, but not inside `A`.
+        let ungated = golden! {
+            #[tagged] enum Root { #[since(1000)] B(Inner) = 1, A(Inner) = 0 }
+            #[derive(Serialize, Deserialize)] enum Inner { X, Y }
+        };
+        let after = [before.clone(), ungated.missing(&before)].concat();
+        assert_faults(&ungated, &after, &["the previous release cannot decode this"]);
+    }
+
+    #[test]
+    fn a_removed_variant_is_found_and_its_tag_stays_unused() {
+        let (both, one) = (golden! { #[tagged] enum Root { A = 0, B = 1 } }, golden! { #[tagged] enum Root { A = 0 } });
+        let mut lines = released(&both);
+        assert_faults(&one, &lines, &["cannot decode"]);
+        lines[1].label = RETIRED.to_owned();
+        assert_faults(&one, &lines, &[]);
+        assert_faults(&both, &lines, &["a retired tag is in use again"]);
     }
 }

@@ -2,12 +2,11 @@
 //!
 //! A *path* lists the fields and variants that lead to a part of a value, as in `.body/History/Flush`. An enum takes the
 //! variant that lies on the wanted path, or else its first. Options are `Some`, and sequences and maps have one element.
-//! Numbers, strings and booleans are derived from their paths, so moving a field changes the encoded sample, and appending
-//! a variant changes no other sample.
+//! Numbers, strings and booleans are derived from their paths, so that the fields of a sample have different values.
 
 use std::cell::RefCell;
 
-use serde::de::value::{Error, U32Deserializer};
+use serde::de::value::{Error, StrDeserializer};
 use serde::de::{self, DeserializeOwned, DeserializeSeed, Deserializer, Visitor};
 
 /// An enum inside a sample.
@@ -16,8 +15,6 @@ pub struct Choice {
     path: String,
     pub name: &'static str,
     pub variants: &'static [&'static str],
-    /// The variant that the sample has.
-    pub chosen: &'static str,
 }
 
 impl Choice {
@@ -29,12 +26,8 @@ impl Choice {
 /// The sample that has the variants on the path `wanted`, and all enums in it.
 pub fn sample<T: DeserializeOwned>(wanted: &str) -> Result<(T, Vec<Choice>), Error> {
     let choices = RefCell::default();
-    let value = T::deserialize(Sampler { path: String::new(), variant: 0, wanted, choices: &choices })?;
-    let choices = choices.into_inner();
-    if !wanted.is_empty() && !choices.iter().any(|choice| choice.path_of(choice.chosen) == wanted) {
-        return Err(de::Error::custom("a variant or field on this path was removed or renamed"));
-    }
-    Ok((value, choices))
+    let value = T::deserialize(Sampler { path: String::new(), variant: "", wanted, choices: &choices })?;
+    Ok((value, choices.into_inner()))
 }
 
 /// Stops the recursion of an enum whose first variant contains the enum itself.
@@ -42,8 +35,8 @@ const PATH_MAX: usize = 1000;
 
 struct Sampler<'a> {
     path: String,
-    /// The index of the variant, while the sampler stands for an enum.
-    variant: u32,
+    /// The chosen variant, while the sampler stands for an enum.
+    variant: &'static str,
     wanted: &'a str,
     choices: &'a RefCell<Vec<Choice>>,
 }
@@ -166,10 +159,10 @@ impl<'de> Deserializer<'de> for Sampler<'_> {
         let below = self.wanted.strip_prefix(&self.path).and_then(|rest| rest.strip_prefix('/'));
         let wanted = below.and_then(|rest| rest.split(['.', '/']).next());
         let index = variants.iter().position(|variant| Some(*variant) == wanted).unwrap_or(0);
-        let choice = Choice { path: self.path, name, variants, chosen: variants[index] };
-        let path = choice.path_of(choice.chosen);
+        let choice = Choice { path: self.path, name, variants };
+        let path = choice.path_of(variants[index]);
         self.choices.borrow_mut().push(choice);
-        visitor.visit_enum(Sampler { path, variant: index as u32, ..self })
+        visitor.visit_enum(Sampler { path, variant: variants[index], ..self })
     }
 }
 
@@ -178,7 +171,7 @@ impl<'de> de::EnumAccess<'de> for Sampler<'_> {
     type Variant = Self;
 
     fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self), Error> {
-        let tag = seed.deserialize(U32Deserializer::<Error>::new(self.variant))?;
+        let tag = seed.deserialize(StrDeserializer::<Error>::new(self.variant))?;
         Ok((tag, self))
     }
 }

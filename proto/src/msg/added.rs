@@ -14,6 +14,7 @@ use crate::msg::keys::{KeyInfo, Users};
 use crate::msg::meta::{MetaReply, MetaRequest, NewNode, Op, OpenedFile, RenameMode};
 use crate::msg::quotas::{QuotaReply, QuotaRequest};
 use crate::msg::watches::{PartialQuery, PartialReply};
+use crate::tags::tagged;
 
 /// The supplementary groups of a request's caller. A step of a sequence has at most `limits::GROUPS_MAX`.
 pub const REQUEST_GROUPS_MAX: usize = 1024;
@@ -39,83 +40,86 @@ pub enum Added {
     PartialQuery(Box<PartialQuery>),
 }
 
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, Debug)]
 pub enum AddedRequest {
     /// Asks any namenode of a formed cluster. Reply: `Forming`.
-    Forming,
+    Forming = 0,
     /// A datanode's list of revoked certificates, which a leader in safe mode adds to its own. Reply: `Done`.
-    KnownRevocations(Vec<NodeId>),
+    KnownRevocations(Vec<NodeId>) = 1,
     /// A datanode reports the backup that it remembers, and an administrator none. Reply: `NewestBackup`.
-    NewestBackup(Option<KnownBackup>),
+    NewestBackup(Option<KnownBackup>) = 2,
     /// Reply: `Quota`.
-    Quota { session: crate::SessionId, caller: crate::Caller, request: QuotaRequest },
+    Quota { session: crate::SessionId, caller: crate::Caller, request: QuotaRequest } = 3,
     /// Lets a subtree key reach the snapshots, trash and changes from before its creation. Reply: `Done`.
-    OpenHistory { key: NodeId },
+    OpenHistory { key: NodeId } = 4,
     /// Reply: `Term`.
-    MountState(super::mounts::MountState),
+    MountState(super::mounts::MountState) = 5,
     /// The mount has stored or reported the pending changes of its ended session. Reply: `Done`.
-    SettleMount { session: crate::SessionId },
+    SettleMount { session: crate::SessionId } = 6,
     /// Counts the ended sessions whose pending changes are unaccounted for. Reply: `UnsettledMounts`.
-    UnsettledMounts,
+    UnsettledMounts = 7,
     /// Reply: `Done`. The stream then carries `FromMount` and `ToMount` messages.
-    TokenStream { session: crate::SessionId },
+    TokenStream { session: crate::SessionId } = 8,
     /// Reply: `Done`.
-    ClaimTokens { session: crate::SessionId, claims: Vec<super::tokens::Claim> },
+    ClaimTokens { session: crate::SessionId, claims: Vec<super::tokens::Claim> } = 9,
     /// From a datanode. Reply: `Done`.
-    LeftRecords(super::session_journal::LeftRecords),
+    LeftRecords(super::session_journal::LeftRecords) = 10,
     /// Reply: `Time`.
-    Time,
+    Time = 11,
     /// Reply: `Protection`.
-    Protection { request: super::protection::ProtectionRequest, caller: crate::Caller },
+    Protection { request: super::protection::ProtectionRequest, caller: crate::Caller } = 12,
     /// A page of the whole change feed with its authors. Without a cursor it is the oldest. Reply: `Blame`.
-    Blame { from: Option<super::history::Cursor> },
+    Blame { from: Option<super::history::Cursor> } = 13,
     /// Reply: `Compression`.
-    Compression(super::compression::CompressionRequest),
+    Compression(super::compression::CompressionRequest) = 14,
     /// Reply: `Groups`.
-    Groups(super::groups::GroupsRequest),
+    Groups(super::groups::GroupsRequest) = 15,
     /// Runs steps of `fsck /`, and starts no further one after `budget_ms`. Reply: `Checked`.
-    Check { from: u32, budget_ms: u32 },
+    Check { from: u32, budget_ms: u32 } = 16,
     /// Reply: `Junctions`.
-    Junctions(super::junctions::JunctionRequest),
+    Junctions(super::junctions::JunctionRequest) = 17,
     /// Opens the stream on which the leader invalidates the session's cache, and ends the session's previous one. Reply:
     /// `Watching`. The client then answers each `Invalidation` with a `RevocationDone`, once it has dropped those entries.
-    WatchStream { session: crate::SessionId },
+    WatchStream { session: crate::SessionId } = 18,
     /// Reply: `Paths`.
-    Paths(super::reachability::PathRequest),
+    Paths(super::reachability::PathRequest) = 19,
     /// The processes that the leader has recently refused. Reply: `Duplicates`.
-    Duplicates,
+    Duplicates = 20,
     /// Reply: `Clients`.
-    Clients(super::clients::ClientsRequest),
+    Clients(super::clients::ClientsRequest) = 21,
     /// Reply: `Rates`.
-    Rates(super::rates::RateRequest),
+    Rates(super::rates::RateRequest) = 22,
     /// Reply: `ConfirmedKeys`.
-    ConfirmedKeys,
+    ConfirmedKeys = 23,
     /// To group 0: enables keys that a full restore has disabled. Reply: `Done`.
-    ConfirmKeys(super::confirmation::ConfirmedKeys),
+    ConfirmKeys(super::confirmation::ConfirmedKeys) = 24,
     /// A datanode asks whether it may serve a chunk to the datanode `reader`. Reply: `Done`, or the error `Forbidden`.
-    MayRead { reader: NodeId, chunk: crate::ChunkId },
+    MayRead { reader: NodeId, chunk: crate::ChunkId } = 25,
     /// Reply: `Migration`.
-    Migration(super::migration::MigrationRequest),
+    Migration(super::migration::MigrationRequest) = 26,
     /// A datanode asks whether a leader has signed this capability of a restricted key. Reply: `Done`, or the error
     /// `Forbidden` or `CapabilityExpired`.
-    VerifyCapability(crate::Capability),
+    VerifyCapability(crate::Capability) = 27,
     /// The same for a ticket that the restricted key `holder` has presented.
-    VerifyTicket { holder: NodeId, ticket: super::stripes::StripeTicket },
+    VerifyTicket { holder: NodeId, ticket: super::stripes::StripeTicket } = 28,
     /// A datanode gives its copy of the confirmed keys to a new leader of group 0. Reply: `Done`.
-    KnownConfirmations(super::confirmation::ConfirmedKeys),
+    KnownConfirmations(super::confirmation::ConfirmedKeys) = 29,
     /// To group 0: records a key for one user, with that user's supplementary groups. Reply: `Done`.
-    RegisterUserKey { key: Box<KeyInfo>, groups: Vec<u32> },
+    RegisterUserKey { key: Box<KeyInfo>, groups: Vec<u32> } = 30,
     /// A restricted key can ask only about itself. Reply: `KeyGroups`.
-    KeyGroups { key: NodeId },
+    KeyGroups { key: NodeId } = 31,
     /// A datanode sends the path of each volume with a name for its file system. Only volumes that share their space have
     /// the same name. Reply: `Done`.
-    FileSystems(Vec<(String, String)>),
+    FileSystems(Vec<(String, String)>) = 32,
     /// Reply: `DiskSpace`.
-    DiskSpace,
+    DiskSpace = 33,
     /// A look-up as in a `PartialQuery`, and a read-only open of the file that it finds. Reply: `LookedUp`.
-    LookupAndOpen { session: crate::SessionId, life: u64, caller: Caller, parent: crate::InodeId, name: crate::Name },
+    LookupAndOpen { session: crate::SessionId, life: u64, caller: Caller, parent: crate::InodeId, name: crate::Name } =
+        34,
     /// A mount has extended a file. Reply: `Done`, when the other mounts that have it open know its size.
-    AnnounceSize { session: crate::SessionId, inode: crate::InodeId },
+    #[since(10)]
+    AnnounceSize { session: crate::SessionId, inode: crate::InodeId } = 35,
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]

@@ -3,7 +3,7 @@
 use std::cell::Cell;
 use std::net::SocketAddr;
 
-use serde::{Deserialize, Deserializer, Serialize, de};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::attr::{Attr, Caller, FileKind, SetAttr, Timestamp};
 use crate::capability::{Access, Capability, Grant};
@@ -23,6 +23,7 @@ use crate::msg::stripes::StripeTicket;
 use crate::msg::write_behind::{LossReport, SpaceReply, SpaceRequest};
 use crate::msg::{activity, admin, node};
 use crate::name::Name;
+use crate::tags;
 use crate::xattr::{XattrMode, XattrName, XattrValue};
 
 /// Everything that may arrive on the meta plane. Which roles may send which is decided per request.
@@ -438,18 +439,11 @@ pub struct Step {
     pub op: Op,
 }
 
-/// Refuses a step within a step before it is read: a message could otherwise nest so deep that reading it takes more
-/// than a thread's stack, which ends the process.
 fn op_of_step<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Op, D::Error> {
     thread_local! {
         static WITHIN: Cell<bool> = const { Cell::new(false) };
     }
-    if WITHIN.replace(true) {
-        return Err(de::Error::custom("sequence operations cannot be nested"));
-    }
-    let op = Op::deserialize(deserializer);
-    WITHIN.set(false);
-    op
+    tags::read_unnested(&WITHIN, "sequence operations", deserializer)
 }
 
 /// That a file was read.

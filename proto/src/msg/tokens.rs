@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::tags::tagged;
 use crate::{Grant, InodeId};
 
 /// In one request.
@@ -72,31 +73,33 @@ pub enum FromMount {
     Noted { number: u64 },
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ToMount {
     /// Answers `Ready`, after the recalls that the claims have caused.
-    Ready,
-    Alive,
+    Ready = 0,
+    Alive = 1,
     /// Answers `Acquire` with a token that includes the requested one.
     Granted {
         inode: InodeId,
         number: u64,
         token: Token,
-    },
+    } = 2,
     /// The mount must give up whatever conflicts with `wanted`.
     Recall {
         inode: InodeId,
         number: u64,
         wanted: Token,
-    },
+    } = 3,
     /// An open of this file comes without a token.
     Shared {
         inode: InodeId,
         number: u64,
-    },
+    } = 4,
     /// Another mount has extended this file. The mount answers when its kernel has the size.
+    #[since(10)]
     Extended {
         inode: InodeId,
         number: u64,
-    },
+    } = 5,
 }

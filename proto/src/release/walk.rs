@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::ser::{self, Serialize, Serializer};
 
-use super::{NewVariant, previous_variants};
+use super::NewVariant;
 
 pub struct Walk;
 
@@ -24,11 +24,9 @@ impl ser::Error for Stop {
 
 type Text = &'static str;
 
-fn enter(of: Text, index: u32, name: Text) -> Result<Walk, Stop> {
-    match previous_variants(of) {
-        Some(variants) if index >= variants => Err(Stop::Found(NewVariant { of, name })),
-        _ => Ok(Walk),
-    }
+/// `of` comes from [`crate::tags::name_for_gate`].
+fn enter(of: Text, name: Text) -> Result<Walk, Stop> {
+    of.strip_prefix('+').map_or(Ok(Walk), |of| Err(Stop::Found(NewVariant { of, name })))
 }
 
 /// Methods that ignore their arguments.
@@ -75,26 +73,26 @@ impl Serializer for Walk {
         value.serialize(self)
     }
 
-    fn serialize_unit_variant(self, of: Text, index: u32, name: Text) -> Result<(), Stop> {
-        enter(of, index, name).map(|_| ())
+    fn serialize_unit_variant(self, of: Text, _: u32, name: Text) -> Result<(), Stop> {
+        enter(of, name).map(|_| ())
     }
 
     fn serialize_newtype_variant<T: Serialize + ?Sized>(
         self,
         of: Text,
-        index: u32,
+        _: u32,
         name: Text,
         value: &T,
     ) -> Result<(), Stop> {
-        value.serialize(enter(of, index, name)?)
+        value.serialize(enter(of, name)?)
     }
 
-    fn serialize_tuple_variant(self, of: Text, index: u32, name: Text, _: usize) -> Result<Walk, Stop> {
-        enter(of, index, name)
+    fn serialize_tuple_variant(self, of: Text, _: u32, name: Text, _: usize) -> Result<Walk, Stop> {
+        enter(of, name)
     }
 
-    fn serialize_struct_variant(self, of: Text, index: u32, name: Text, _: usize) -> Result<Walk, Stop> {
-        enter(of, index, name)
+    fn serialize_struct_variant(self, of: Text, _: u32, name: Text, _: usize) -> Result<Walk, Stop> {
+        enter(of, name)
     }
 }
 

@@ -42,7 +42,7 @@ pub fn run(options: &Options) -> Result<()> {
 fn seed_with_golden_messages(corpus: &Path) -> Result<()> {
     fs::create_dir_all(corpus)?;
     let golden = fs::read_to_string(workspace().join("proto/tests/golden/messages.txt"))?;
-    for (number, (_, hex)) in golden.lines().filter_map(|line| line.split_once(' ')).enumerate() {
+    for (number, hex) in golden.lines().filter_map(|line| line.split(' ').nth(1)).enumerate() {
         let bytes = (0..hex.len() / 2).map(|at| u8::from_str_radix(&hex[2 * at..][..2], 16));
         fs::write(corpus.join(format!("golden-{number}")), bytes.collect::<Result<Vec<u8>, _>>()?)?;
     }

@@ -93,21 +93,10 @@ pub(crate) fn set(tx: &mut Tx<'_>, rules: u32) -> Result<Reply, Failure> {
 
 #[cfg(test)]
 mod tests {
-    use dfs_proto::SessionId;
-
     use super::*;
-    use crate::machine::added::AddedCommand;
     use crate::machine::apply;
     use crate::machine::command::{Body, Command};
     use crate::testing::Rig;
-
-    #[test]
-    fn commands_of_the_previous_release_keep_their_positions() {
-        let encoded = codec::encode(&Body::from(AddedCommand::Forfeit(SessionId(1)))).unwrap();
-        let variants = |name| dfs_proto::release::previous_variants(name).unwrap();
-        let tags = [variants("Body") - 2, variants("HistoryCommand") - 1, variants("AddedCommand") - 1];
-        assert_eq!(encoded[..12], tags.map(u32::to_le_bytes).concat());
-    }
 
     #[test]
     fn the_store_can_tell_which_rules_a_batch_puts_in_force() {

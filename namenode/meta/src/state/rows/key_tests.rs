@@ -1,5 +1,5 @@
 //! Keys and values are stored formats. A new row needs a sample here, a line in `keys.golden`, and the lines that
-//! `DFS_UPDATE_GOLDEN=1` adds to `values.golden`. Existing lines never change.
+//! `DFS_UPDATE_GOLDEN=add` adds to `values.golden`. Recorded bytes never change.
 
 use std::path::Path;
 
