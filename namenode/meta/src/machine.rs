@@ -1,7 +1,6 @@
 //! The state machine: `apply` and everything that it can call. A change of behaviour here needs a version of the
 //! [`rules`]. This layer imports only `state`.
 
-pub mod added;
 pub mod admin_state;
 pub mod apply;
 pub mod backup;

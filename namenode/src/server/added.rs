@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use dfs_meta::Body;
 use dfs_meta::inspect::query;
 use dfs_meta::machine::scope::dependence::Access;
 use dfs_proto::WireError;
@@ -80,7 +81,7 @@ async fn answer(
             keys::supplementary_groups(namenode, connection.peer().id, key).await.map(AddedReply::KeyGroups)
         }
         AddedRequest::OpenHistory { key } => {
-            namenode.propose(dfs_meta::machine::added::AddedCommand::OpenHistory { key }.into()).await?;
+            namenode.propose(Body::OpenHistory { key }).await?;
             Box::pin(super::groups::access::send_key(namenode, key)).await.map(|()| AddedReply::Done)
         }
         AddedRequest::MountState(state) => super::losses::state_reported(namenode, state).await,

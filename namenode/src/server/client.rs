@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use dfs_meta::inspect::moves::MoveCount;
 use dfs_meta::inspect::query::{self, Asker};
-use dfs_meta::machine::added::AddedCommand;
 use dfs_meta::machine::effects::Effects;
 use dfs_meta::machine::hadoop::for_hadoop;
 use dfs_meta::machine::private::{self, Touched};
@@ -375,7 +374,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
             if let Qualifier::LockedCopy(copy) = &mut qualifier {
                 copy.agreed = namenode.consensus.clock().agreed();
             }
-            AddedCommand::Qualified { qualifier, body: Box::new(command) }.into()
+            Body::Qualified { qualifier, body: Box::new(command) }
         }
         Origin::Hadoop(call) => for_hadoop(command, call),
     };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dfs_meta::machine::added::AddedCommand;
+use dfs_meta::Body;
 use dfs_meta::state::rows::confirmation::confirmed_keys;
 use dfs_proto::msg::added::AddedReply;
 use dfs_proto::msg::confirmation::ConfirmedKeys;
@@ -31,14 +31,14 @@ pub async fn list(namenode: &Namenode, asker: NodeId) -> Result<AddedReply, Wire
 pub async fn confirm(namenode: &Arc<Namenode>, keys: ConfirmedKeys) -> Result<AddedReply, WireError> {
     groups::require_first(namenode)?;
     namenode.leading()?;
-    change(namenode, AddedCommand::ConfirmKeys(keys)).await?;
+    change(namenode, Body::ConfirmKeys(keys)).await?;
     spread::to_all(namenode, None).await.map(|_| AddedReply::Done).map_err(spread::not_in_force)
 }
 
 /// Copies the list of group 0.
 pub async fn adopt(namenode: &Namenode, keys: ConfirmedKeys) -> Result<(), WireError> {
     if namenode.read(confirmed_keys)? != keys {
-        change(namenode, AddedCommand::ConfirmKeys(keys)).await?;
+        change(namenode, Body::ConfirmKeys(keys)).await?;
     }
     Ok(())
 }
@@ -53,15 +53,15 @@ pub async fn disable_again(namenode: &Namenode, copy: ConfirmedKeys) -> Result<(
     }
     let own = namenode.read(confirmed_keys)?;
     if own.clone().narrowed_by(&copy) != own {
-        change(namenode, AddedCommand::NarrowKeys(copy)).await?;
+        change(namenode, Body::NarrowKeys(copy)).await?;
         tracing::info!(target: "audit", "disabled the keys that an earlier restore had disabled");
     }
     Ok(())
 }
 
-async fn change(namenode: &Namenode, command: AddedCommand) -> Result<(), WireError> {
+async fn change(namenode: &Namenode, command: Body) -> Result<(), WireError> {
     let earlier = namenode.read(confirmed_keys)?.nodes;
-    namenode.propose(command.into()).await?;
+    namenode.propose(command).await?;
     namenode.follow_confirmed_keys()?;
     namenode.end_sessions_of_refused_keys()?;
     // Until now, a node's old key could fetch the capability secret.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::machine::added::AddedCommand;
+use dfs_meta::Body;
 use dfs_meta::machine::history::mounts::{Buffering, buffering};
 use dfs_meta::state::rows;
 use dfs_proto::msg::clients::{AT_RISK_MAX, Eviction, Inquiry, PendingChanges};
@@ -26,7 +26,7 @@ pub async fn evict(namenode: &Arc<Namenode>, session: SessionId) -> Result<Evict
     let row = namenode.read(|view| rows::session(view, session))?;
     let row = row.ok_or_else(|| WireError::new(ErrorKind::NotFound, format!("there is no session {session}")))?;
     let mut is_stored = namenode.term.inquiries.begin_eviction(session);
-    namenode.propose(AddedCommand::Forfeit(session).into()).await?;
+    namenode.propose(Body::Forfeit(session)).await?;
     let (buffers, locked) =
         namenode.read_long(move |view| Ok((buffering(view, session)?, rows::locked_inodes(view, session)?))).await?;
     // The session of a silent client may expire during the wait, and take this knowledge with it.

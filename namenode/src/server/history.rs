@@ -5,8 +5,8 @@ use std::sync::Arc;
 use dfs_meta::inspect::health::Known;
 use dfs_meta::inspect::history::{self, damage};
 use dfs_meta::inspect::query;
+use dfs_meta::machine::history::Flush;
 use dfs_meta::machine::history::mounts::{self, Buffering};
-use dfs_meta::machine::history::{Flush, HistoryCommand};
 use dfs_meta::{Body, View};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::hadoop::CallAttempt;
@@ -38,7 +38,7 @@ pub async fn answer(
         &HistoryRequest::DeclareMount { is_writable } => {
             let known = namenode.read(|view| mounts::buffering(view, session))?;
             if known != Buffering::Mount && (is_writable || known != Buffering::Never) {
-                namenode.propose(Body::History(HistoryCommand::DeclareMount { session, is_writable })).await?;
+                namenode.propose(Body::DeclareMount { session, is_writable }).await?;
             }
         }
         HistoryRequest::Flush => {
@@ -86,10 +86,7 @@ async fn apply(
     safe_mode::require_off(&namenode)?;
     let command = |flush| {
         let (key, is_admin, caller, change) = (peer.id, peer.role == Role::Admin, caller.clone(), change.clone());
-        Body::History(match call {
-            Some(call) => HistoryCommand::HadoopChange { key, is_admin, caller, directory, change, flush, call },
-            None => HistoryCommand::Change { key, is_admin, caller, directory, change, flush },
-        })
+        Body::ChangeSnapshot { key, is_admin, caller, directory, change, flush, call }
     };
     if let SnapshotChange::Take { name, .. } = &change {
         if snapshots::would_take(&namenode, command).await? {

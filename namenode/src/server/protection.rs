@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use dfs_meta::Body;
 use dfs_meta::inspect::history::protection;
-use dfs_meta::machine::added::AddedCommand;
 use dfs_meta::machine::history::protection::{Protect, files};
 use dfs_meta::state::rows;
 use dfs_proto::msg::added::AddedReply;
@@ -36,7 +35,7 @@ pub async fn answer(
         safe_mode::require_off(namenode)?;
         let is_admin = peer.role == Role::Admin;
         let command = Protect { key, is_admin, caller: caller.clone(), agreed, change: change.clone() };
-        let command = AddedCommand::Protect(command).into();
+        let command = Body::Protect(command);
         match change {
             ProtectionChange::File { file, change } if change.protects() => {
                 protect_file(namenode, *file, is_admin, command).await?

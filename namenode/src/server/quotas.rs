@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use dfs_meta::View;
-use dfs_meta::machine::added::AddedCommand;
 use dfs_meta::machine::domain::retained::snapshot_bytes;
 use dfs_meta::machine::domain::settings::RestoreSettings;
 use dfs_meta::machine::domain::snapshots::retains_overwrites;
 use dfs_meta::machine::history::keys::OrphanedKeys;
 use dfs_meta::machine::scope;
+use dfs_meta::{Body, View};
 use dfs_proto::msg::added::AddedReply;
 use dfs_proto::msg::quotas::{QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
 use dfs_proto::{Caller, ErrorKind, InodeId, PeerIdentity, Role, SessionId, WireError};
@@ -82,12 +81,12 @@ async fn restore_settings(namenode: &Arc<Namenode>, commands: Vec<RestoreSetting
         incomplete.extend((plan.is_incomplete || lacks_keys).then_some(target));
         if let Some((true, keys)) = keys {
             safe_mode::require_off(namenode)?;
-            namenode.propose(AddedCommand::RestoreKeys(keys).into()).await?;
+            namenode.propose(Body::RestoreKeys(keys)).await?;
             has_moved_keys = true;
         }
         if plan.changes_target() {
             safe_mode::require_off(namenode)?;
-            delegations::propose_recalling(namenode, target, AddedCommand::RestoreSettings(command).into()).await?;
+            delegations::propose_recalling(namenode, target, Body::RestoreSettings(command)).await?;
         }
     }
     if has_moved_keys {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::machine::added::AddedCommand;
+use dfs_meta::Body;
 use dfs_meta::machine::ops::journal::leased_journal;
 use dfs_proto::{ChunkId, InodeId, WireError};
 use tokio::time::Instant;
@@ -40,7 +40,7 @@ impl Worker for Revoke {
                 continue;
             };
             if is_overdue(since.elapsed(), namenode.watches.silence(journal.session)) {
-                namenode.propose(AddedCommand::RevokeJournal { inode, chunk }.into()).await?;
+                namenode.propose(Body::RevokeJournal { inode, chunk }).await?;
                 info!(%inode, %chunk, session = %journal.session, "revoked a journal: its gateway does not answer");
             } else {
                 namenode.watches.recall(journal.session, &[inode], 0);

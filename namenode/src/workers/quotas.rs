@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use dfs_meta::Body;
 use dfs_meta::inspect::purge::quotas::{BeyondQuota, beyond_quota};
-use dfs_meta::machine::added::AddedCommand;
 use dfs_meta::state::rows::retained::next_recount;
 use dfs_proto::{InodeId, WireError};
 use tracing::info;
@@ -27,7 +26,7 @@ impl Worker for Retained {
     async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
         let has_recount = namenode.read(next_recount)?.is_some();
         if has_recount {
-            namenode.propose(AddedCommand::RecountSnapshots.into()).await?;
+            namenode.propose(Body::RecountSnapshots).await?;
         }
         let has_purged = namenode.read(dfs_meta::state::rows::governed)?.is_some() && self.purge(namenode).await?;
         Ok(if has_recount || has_purged { Step::Busy } else { Step::Idle })

@@ -2,11 +2,13 @@
 
 use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::meta::{Op, OpReply};
+use dfs_proto::tags::Tagged;
 use dfs_proto::{Caller, ErrorKind, InodeId, NodeId, RequestId, SessionId, Timestamp, WireError};
 
 use crate::machine::command::{Applied, Body, Command, Openers, Outcome, Reply};
 use crate::machine::dedup::{self, Request};
 use crate::machine::domain::{self, Check};
+use crate::machine::groups::GroupsCommand;
 use crate::machine::ops::make::Make;
 use crate::machine::ops::rename::Rename;
 use crate::machine::ops::{
@@ -18,8 +20,8 @@ use crate::machine::private::{self, Touched};
 use crate::machine::scope::Guard;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{
-    added, backup, buckets, chunk_keys, current_versions, feed, hadoop, history, junctions, locked, mirror_conflicts,
-    parents, removal, rules, transactions, version_times,
+    backup, buckets, chunk_keys, current_versions, feed, hadoop, history, junctions, locked, mirror_conflicts, parents,
+    removal, rules, transactions, version_times,
 };
 use crate::state::rows::SnapshotRow;
 use crate::state::view::{Fault, View};
@@ -66,7 +68,7 @@ pub fn apply(view: &dyn View, commands: &[Command]) -> Result<Applied, Fault> {
 fn apply_one(tx: &mut Tx<'_>, command: &Command) -> Result<Outcome, Fault> {
     let now = command.now;
     (tx.now, tx.uid, tx.session, tx.author, tx.requester) = (now, 0, None, None, None);
-    let (body, qualifier) = added::unqualified(&command.body);
+    let (body, qualifier) = command.body.unqualified();
     tx.for_hadoop = matches!(body, Body::Hadoop { .. });
     transactions::note_command(tx, body)?;
     match body {
@@ -136,7 +138,7 @@ pub(crate) fn operate(
     placement: &[Vec<NodeId>],
 ) -> Result<OpReply, Failure> {
     if let Some(qualifier) = client.qualifier {
-        added::require_rules(tx)?;
+        rules::require(tx, 7)?;
         if !qualifier.applies_to(op) {
             return Err(refuse(ErrorKind::Malformed, "the qualifier does not apply to this operation"));
         }
@@ -299,6 +301,10 @@ pub(crate) fn perform(
 }
 
 pub(super) fn administer(tx: &mut Tx<'_>, now: Timestamp, body: &Body) -> Result<Reply, Failure> {
+    // A new group has no rules before its genesis.
+    if body.since() > 0 && !matches!(body, Body::Groups(GroupsCommand::Assign(_))) {
+        rules::require(tx, body.since())?;
+    }
     match body {
         Body::Genesis { cluster, default_replication, min_copies, lease_ms, key } => {
             genesis::apply(tx, now, *cluster, *default_replication, *min_copies, *lease_ms, key)
@@ -349,7 +355,42 @@ pub(super) fn administer(tx: &mut Tx<'_>, now: Timestamp, body: &Body) -> Result
             let (inode, chunk, version, mtime) = (*inode, *chunk, *version, *mtime);
             journal::RollForward { inode, chunk, version, extents, mtime }.apply(tx, now)
         }
-        Body::History(command) => history::apply(tx, command),
+        Body::IndexLinks => Ok(super::links::build(tx).map(|()| Reply::Done)?),
+        Body::ChangeSnapshot { key, is_admin, caller, directory, change, flush, call } => {
+            history::change_snapshot(tx, (*key, *is_admin), caller, *directory, change, *flush, *call)
+                .map(|()| Reply::Done)
+        }
+        Body::TakeScheduled { name, flush } => {
+            history::schedules::take_due(tx, None, name, *flush).map(|()| Reply::Done)
+        }
+        Body::ExpireSnapshots { directory } => history::schedules::expire(tx, *directory).map(|()| Reply::Done),
+        Body::TrimFeed => Ok(feed::trim(tx).map(|()| Reply::Done)?),
+        Body::DeclareMount { session, is_writable } => {
+            history::mounts::declare(tx, *session, *is_writable).map(|()| Reply::Done)
+        }
+        Body::Groups(command) => super::groups::apply(tx, command),
+        Body::Transaction(command) => transactions::apply(tx, command).map(|()| Reply::Done),
+        Body::Qualified { .. } => Err(Fault("a qualified mutation has another qualifier".into()).into()),
+        Body::ConfirmKeys(keys) => backup::confirmation::apply(tx, keys).map(|()| Reply::Done),
+        Body::NarrowKeys(copy) => backup::confirmation::narrow(tx, copy).map(|()| Reply::Done),
+        Body::Forfeit(session) => Ok(super::ops::expired::forfeit(tx, *session).map(|()| Reply::Done)?),
+        Body::RecountSnapshots => Ok(domain::snapshots::recount(tx).map(|()| Reply::Done)?),
+        Body::RestoreSettings(command) => command.apply(tx).map(|()| Reply::Done),
+        Body::OwnerQuota { directory, change } => {
+            domain::owner_limits::apply(tx, *directory, *change).map(|()| Reply::Done)
+        }
+        Body::Access(command) => command.apply(tx).map(|()| Reply::Done),
+        Body::OpenHistory { key } => Ok(keys::open_history(tx, *key)),
+        Body::ReplaySession(command) => command.apply(tx),
+        Body::RevokeJournal { inode, chunk } => journal::revoke(tx, *inode, *chunk),
+        Body::RateLimit(change) => super::rates::apply(tx, change),
+        Body::Protect(command) => command.apply(tx).map(|()| Reply::Done),
+        Body::TickLocks { to_ms } => history::protection::tick(tx, *to_ms).map(|()| Reply::Done),
+        Body::Migration(command) => super::migration::apply(tx, command).map(|()| Reply::Done),
+        Body::SeparateSecrets(key) => super::secrets::separate(tx, key).map(|()| Reply::Done),
+        Body::Losses(command) => super::losses::apply(tx, command),
+        Body::ContinueTruncation(inode) => set_attr::continue_truncation(tx, *inode).map(|()| Reply::Done),
+        Body::RestoreKeys(command) => Ok(command.apply(tx).map(|()| Reply::Done)?),
         Body::ResumeCall(call) => hadoop::resume(tx, *call),
         Body::Client { .. } | Body::Removal { .. } | Body::Hadoop { .. } => {
             Err(Failure::Fault(Fault("a client request was dispatched as an administrative command".into())))

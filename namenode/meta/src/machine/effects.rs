@@ -5,7 +5,6 @@
 use dfs_proto::msg::meta::{FileCommit, LockClaim, LockOwner, Op, RenameMode};
 use dfs_proto::{InodeId, Name};
 
-use crate::machine::added::unqualified;
 use crate::machine::command::Body;
 
 /// A name in a directory.
@@ -149,7 +148,7 @@ impl<'a> Effects<'a> {
 /// The directories in which a command changes nothing but entries. If such an entry leads to a directory, the command also
 /// writes that directory's row.
 pub fn changed_parents(body: &Body) -> Vec<InodeId> {
-    let (Body::Client { op, .. } | Body::Removal { op, .. } | Body::Hadoop { op, .. }) = unqualified(body).0 else {
+    let (Body::Client { op, .. } | Body::Removal { op, .. } | Body::Hadoop { op, .. }) = body.unqualified().0 else {
         return Vec::new();
     };
     let effects = Effects::of(op);
@@ -158,7 +157,7 @@ pub fn changed_parents(body: &Body) -> Vec<InodeId> {
 
 /// The file on which a command asks for a lock or for the lock delegation.
 pub fn locked_file(body: &Body) -> Option<InodeId> {
-    let (Body::Client { op, .. } | Body::Hadoop { op, .. }) = unqualified(body).0 else { return None };
+    let (Body::Client { op, .. } | Body::Hadoop { op, .. }) = body.unqualified().0 else { return None };
     Effects::of(op).locks.map(|(file, _)| file)
 }
 

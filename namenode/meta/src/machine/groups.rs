@@ -6,7 +6,6 @@ use dfs_proto::msg::groups::{GROUP_INODES, GROUPS_MAX, GroupEntry, GroupId};
 use dfs_proto::{ErrorKind, InodeId, NodeId, WireError};
 use serde::{Deserialize, Serialize};
 
-use crate::machine::added::AddedCommand;
 use crate::machine::command::{Body, Reply};
 use crate::machine::history::protection;
 use crate::machine::rules;
@@ -36,7 +35,7 @@ pub enum GroupsCommand {
 
 impl From<GroupsCommand> for Body {
     fn from(command: GroupsCommand) -> Body {
-        AddedCommand::Groups(command).into()
+        Body::Groups(command)
     }
 }
 

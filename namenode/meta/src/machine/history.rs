@@ -13,44 +13,14 @@ use dfs_proto::msg::hadoop::CallAttempt;
 use dfs_proto::msg::history::SnapshotChange;
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::settings::Setting;
-use dfs_proto::{Caller, ErrorKind, InodeId, Name, NodeId, SessionId};
+use dfs_proto::{Caller, ErrorKind, InodeId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use self::places::Viewer;
-use crate::machine::added::{self, AddedCommand};
-use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{domain, feed, hadoop, links, permission, reserved, rules, scope, tree};
+use crate::machine::{domain, hadoop, links, permission, reserved, scope, tree};
 use crate::state::rows::history::{Creator, RootRow};
 use crate::state::rows::{self, KeyStartRow};
-
-#[derive(Clone, PartialEq, Serialize, Deserialize, Debug)]
-pub enum HistoryCommand {
-    /// Adds the next page of older names to the link index.
-    IndexLinks,
-    /// A client's request. `is_admin` is the role of its key.
-    Change { key: NodeId, is_admin: bool, caller: Caller, directory: InodeId, change: SnapshotChange, flush: Flush },
-    /// Takes the snapshots of all schedules that are due and have no junction below them.
-    TakeScheduled { name: Name, flush: Flush },
-    /// Removes the snapshots that a schedule no longer keeps, or the schedule if its directory is gone.
-    Expire { directory: InodeId },
-    /// Deletes a page of the change feed's expired records.
-    TrimFeed,
-    /// A `Change` that is part of a Hadoop client's call.
-    HadoopChange {
-        key: NodeId,
-        is_admin: bool,
-        caller: Caller,
-        directory: InodeId,
-        change: SnapshotChange,
-        flush: Flush,
-        call: CallAttempt,
-    },
-    /// Records that a session belongs to a mount.
-    DeclareMount { session: SessionId, is_writable: bool },
-    /// Any command that is newer than version 0.3.0, whatever its subject.
-    Added(AddedCommand),
-}
 
 /// How the flush before a snapshot ended. The fields are those of `Body::TakeSnapshot`.
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize, Debug, Default)]
@@ -59,45 +29,31 @@ pub struct Flush {
     pub anyway: bool,
 }
 
-pub(crate) fn apply(tx: &mut Tx<'_>, command: &HistoryCommand) -> Result<Reply, Failure> {
-    // An added command checks its own rules.
-    if !matches!(command, HistoryCommand::Added(_)) && !rules::hold(tx.view(), 6)? {
-        return Err(refuse(ErrorKind::NotSupported, "this feature is off until the upgrade is finalized"));
+/// `Body::ChangeSnapshot`.
+pub(crate) fn change_snapshot(
+    tx: &mut Tx<'_>,
+    (key, is_admin): (NodeId, bool),
+    caller: &Caller,
+    directory: InodeId,
+    change: &SnapshotChange,
+    flush: Flush,
+    call: Option<CallAttempt>,
+) -> Result<(), Failure> {
+    let apply = |tx: &mut Tx<'_>| -> Result<(), Failure> {
+        let scope = scope::of_key(tx.view(), key)??;
+        if scope.read_only {
+            return Err(refuse(ErrorKind::ReadOnly, "this key is read-only"));
+        }
+        links::require_complete(tx.view())?;
+        let mapped = scope::mapped_caller(tx.view(), key, scope.users, caller)?;
+        let viewer = Viewer { root: scope::root_of(tx.view(), scope)?, caller: &mapped };
+        apply_change(tx, (viewer, Creator { key, uid: viewer.caller.uid, is_admin }), directory, change, flush)
+    };
+    let Some(call) = call else { return apply(tx) };
+    if is_restricted(key) {
+        return Err(refuse(ErrorKind::NotPermitted, "a restricted key cannot serve Hadoop's clients"));
     }
-    match command {
-        HistoryCommand::Added(command) => return added::apply(tx, command),
-        HistoryCommand::IndexLinks => links::build(tx)?,
-        HistoryCommand::TakeScheduled { name, flush } => schedules::take_due(tx, None, name, *flush)?,
-        HistoryCommand::Expire { directory } => schedules::expire(tx, *directory)?,
-        HistoryCommand::TrimFeed => feed::trim(tx)?,
-        HistoryCommand::DeclareMount { session, is_writable } => mounts::declare(tx, *session, *is_writable)?,
-        HistoryCommand::Change { key, is_admin, caller, directory, change, flush } => {
-            let scope = scope::of_key(tx.view(), *key)??;
-            if scope.read_only {
-                return Err(refuse(ErrorKind::ReadOnly, "this key is read-only"));
-            }
-            links::require_complete(tx.view())?;
-            let mapped = scope::mapped_caller(tx.view(), *key, scope.users, caller)?;
-            let viewer = Viewer { root: scope::root_of(tx.view(), scope)?, caller: &mapped };
-            let creator = Creator { key: *key, uid: viewer.caller.uid, is_admin: *is_admin };
-            apply_change(tx, (viewer, creator), *directory, change, *flush)?;
-        }
-        HistoryCommand::HadoopChange { key, .. } if is_restricted(*key) => {
-            return Err(refuse(ErrorKind::NotPermitted, "a restricted key cannot serve Hadoop's clients"));
-        }
-        &HistoryCommand::HadoopChange { key, is_admin, ref caller, directory, ref change, flush, call } => {
-            let plain = HistoryCommand::Change {
-                key,
-                is_admin,
-                caller: caller.clone(),
-                directory,
-                change: change.clone(),
-                flush,
-            };
-            hadoop::record(tx, call, |tx| apply(tx, &plain).and_then(|_| roots::reply_to(tx, directory, change)))?;
-        }
-    }
-    Ok(Reply::Done)
+    hadoop::record(tx, call, |tx| apply(tx).and_then(|()| roots::reply_to(tx, directory, change))).map(drop)
 }
 
 fn apply_change(

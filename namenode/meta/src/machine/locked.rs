@@ -9,10 +9,8 @@ use dfs_proto::msg::meta::{FileCommit, Op, RenameMode};
 use dfs_proto::xattr::ACCESS_ACL;
 use dfs_proto::{ErrorKind, InodeId, Name, SessionId, SetAttr, XattrName, XattrValue};
 
-use crate::machine::added::AddedCommand;
 use crate::machine::command::Body;
 use crate::machine::domain::redirect::QuotaRedirect;
-use crate::machine::history::HistoryCommand;
 use crate::machine::links;
 use crate::machine::ops::lease;
 use crate::machine::reserved::{MIRROR_KEPT, S3_ACL, S3_HISTORY, S3_VERSION, S3_VERSIONING, attribute, split_version};
@@ -170,31 +168,29 @@ pub(super) fn check_targets(op: &Op, check: impl Fn(Target<'_>) -> Result<(), Fa
 pub(crate) fn admit_command(tx: &Tx<'_>, body: &Body) -> Result<(), Failure> {
     let written = match body {
         Body::RollForward { inode, .. } => Some(*inode),
-        Body::History(HistoryCommand::Added(command)) => match command {
-            AddedCommand::ContinueTruncation(inode) => Some(*inode),
-            // Their operations pass `admit`.
-            AddedCommand::Qualified { .. } | AddedCommand::ReplaySession(_) => None,
-            // It refuses a tree with a protected file.
-            AddedCommand::Migration(_) => None,
-            // These set and end the protections.
-            AddedCommand::Protect(_) | AddedCommand::TickLocks { .. } => None,
-            // These change neither the content nor the name of a file.
-            AddedCommand::RecountSnapshots
-            | AddedCommand::RestoreSettings(_)
-            | AddedCommand::OpenHistory { .. }
-            | AddedCommand::Access(_)
-            | AddedCommand::SeparateSecrets(_)
-            | AddedCommand::Losses(_)
-            | AddedCommand::RestoreKeys(_)
-            | AddedCommand::OwnerQuota { .. }
-            | AddedCommand::Groups(_)
-            | AddedCommand::Transaction(_)
-            | AddedCommand::ConfirmKeys(_)
-            | AddedCommand::NarrowKeys(_)
-            | AddedCommand::Forfeit(_)
-            | AddedCommand::RateLimit(_)
-            | AddedCommand::RevokeJournal { .. } => None,
-        },
+        Body::ContinueTruncation(inode) => Some(*inode),
+        // Their operations pass `admit`.
+        Body::Qualified { .. } | Body::ReplaySession(_) => None,
+        // It refuses a tree with a protected file.
+        Body::Migration(_) => None,
+        // These set and end the protections.
+        Body::Protect(_) | Body::TickLocks { .. } => None,
+        // These change neither the content nor the name of a file.
+        Body::RecountSnapshots
+        | Body::RestoreSettings(_)
+        | Body::OpenHistory { .. }
+        | Body::Access(_)
+        | Body::SeparateSecrets(_)
+        | Body::Losses(_)
+        | Body::RestoreKeys(_)
+        | Body::OwnerQuota { .. }
+        | Body::Groups(_)
+        | Body::Transaction(_)
+        | Body::ConfirmKeys(_)
+        | Body::NarrowKeys(_)
+        | Body::Forfeit(_)
+        | Body::RateLimit(_)
+        | Body::RevokeJournal { .. } => None,
         // Their operations pass `admit`.
         Body::Client { .. } | Body::Removal { .. } | Body::Hadoop { .. } => None,
         // These reach only files without a name, in the trash or in a detached tree. A protected file is never there.
@@ -220,15 +216,12 @@ pub(crate) fn admit_command(tx: &Tx<'_>, body: &Body) -> Result<(), Failure> {
         // These record that no disk has the bytes any more.
         Body::CutChunk { .. } | Body::WriteOff { .. } => None,
         // These change no file.
-        Body::History(
-            HistoryCommand::IndexLinks
-            | HistoryCommand::Change { .. }
-            | HistoryCommand::TakeScheduled { .. }
-            | HistoryCommand::Expire { .. }
-            | HistoryCommand::TrimFeed
-            | HistoryCommand::HadoopChange { .. }
-            | HistoryCommand::DeclareMount { .. },
-        )
+        Body::IndexLinks
+        | Body::ChangeSnapshot { .. }
+        | Body::TakeScheduled { .. }
+        | Body::ExpireSnapshots { .. }
+        | Body::TrimFeed
+        | Body::DeclareMount { .. }
         | Body::Genesis { .. }
         | Body::OpenSession { .. }
         | Body::PutDatanode { .. }

@@ -10,7 +10,6 @@ use dfs_proto::msg::migration::Switch;
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId, SnapshotId};
 use serde::{Deserialize, Serialize};
 
-use crate::machine::added::AddedCommand;
 use crate::machine::apply::Client;
 use crate::machine::command::Body;
 use crate::machine::domain::{self, Check};
@@ -43,7 +42,7 @@ pub enum MigrationCommand {
 
 impl From<MigrationCommand> for Body {
     fn from(command: MigrationCommand) -> Body {
-        AddedCommand::Migration(Box::new(command)).into()
+        Body::Migration(Box::new(command))
     }
 }
 

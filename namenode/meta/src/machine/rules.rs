@@ -4,11 +4,11 @@
 //! still have some to apply that others applied with the older. So what this program decides otherwise than one before
 //! it begins with an entry, `Body::SetRules`, and not with the program: see CONSISTENCY.md, section 11.4.
 
-use dfs_proto::codec;
 use dfs_proto::release::PREVIOUS_RULES;
+use dfs_proto::{ErrorKind, codec};
 
 use crate::machine::command::Reply;
-use crate::machine::tx::{Failure, Tx};
+use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{dedup, groups, links};
 use crate::state::rows::forming::FormedRow;
 use crate::state::rows::{self, Row, RulesRow};
@@ -64,6 +64,14 @@ pub fn state_is_comparable(view: &dyn View) -> Result<bool, Fault> {
 /// Whether the rules with this number, or later ones, are in force.
 pub fn hold(view: &dyn View, rules: u32) -> Result<bool, Fault> {
     Ok(rows::rules(view)? >= rules)
+}
+
+/// Refuses a command that needs these rules, while older ones are in force.
+pub(crate) fn require(tx: &Tx<'_>, rules: u32) -> Result<(), Failure> {
+    match hold(tx.view(), rules)? {
+        true => Ok(()),
+        false => Err(refuse(ErrorKind::NotSupported, "this feature is off until the upgrade is finalized")),
+    }
 }
 
 pub(crate) fn set(tx: &mut Tx<'_>, rules: u32) -> Result<Reply, Failure> {

@@ -44,7 +44,7 @@ fn count_revoked_namenodes(view: &dyn View) -> Result<u64, Fault> {
     Ok(namenodes.iter().filter(|row| revoked.binary_search(&row.node).is_ok()).count() as u64)
 }
 
-/// `AddedCommand::SeparateSecrets`.
+/// `Body::SeparateSecrets`.
 pub(crate) fn separate(tx: &mut Tx<'_>, grant_key: &CapabilityKey) -> Result<(), Failure> {
     match rows::get(tx.view(), &SeparationRow::key())? {
         None if is_due(tx.view())? => separate_from_datanodes(tx, grant_key),
@@ -171,7 +171,6 @@ mod tests {
     use dfs_proto::msg::keys::{KeyInfo, RESTRICTED_IDS, Scope};
 
     use super::*;
-    use crate::machine::added::AddedCommand;
     use crate::machine::command::Body;
     use crate::testing::{NODES, Rig};
 
@@ -196,7 +195,7 @@ mod tests {
     /// Returns whether a new secret was due.
     fn separate_if_due(rig: &mut Rig, byte: u8) -> bool {
         let Some(key) = due_separation(&rig.state, || [byte; 32]).unwrap() else { return false };
-        rig.apply(AddedCommand::SeparateSecrets(key).into()).unwrap();
+        rig.apply(Body::SeparateSecrets(key)).unwrap();
         true
     }
 
@@ -239,7 +238,7 @@ mod tests {
         assert_eq!(due_separation(&rig.state, || [8; 32]).unwrap(), None);
         rig.apply(Body::SetRules(8)).unwrap();
         let key = due_separation(&rig.state, || [8; 32]).unwrap().unwrap();
-        rig.apply(AddedCommand::SeparateSecrets(key).into()).unwrap();
+        rig.apply(Body::SeparateSecrets(key)).unwrap();
 
         let shared = ChunkKeys::read(&rig.state).unwrap().accepted(rig.now());
         assert!(shared.iter().all(|key| key.secret != [8; 32]));

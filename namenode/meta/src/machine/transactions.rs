@@ -8,10 +8,9 @@ use dfs_proto::{ErrorKind, InodeId, Name, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use self::outcomes::Outcomes;
-use crate::machine::added::AddedCommand;
 use crate::machine::apply::administer;
 use crate::machine::command::Body;
-use crate::machine::history::{Flush, HistoryCommand, schedules};
+use crate::machine::history::{Flush, schedules};
 use crate::machine::junctions::spans::Span;
 use crate::machine::junctions::stubs::JunctionChange;
 use crate::machine::junctions::targets::{self, Prepare};
@@ -73,7 +72,7 @@ pub enum Decision {
 
 impl From<TransactionCommand> for Body {
     fn from(command: TransactionCommand) -> Body {
-        AddedCommand::Transaction(Box::new(command)).into()
+        Body::Transaction(Box::new(command))
     }
 }
 
@@ -146,11 +145,7 @@ pub(crate) fn overtaken() -> Failure {
 
 /// Whether a command stores what a client has done.
 pub fn is_client_change(body: &Body) -> bool {
-    body.request().is_some()
-        || matches!(
-            body,
-            Body::RollForward { .. } | Body::History(HistoryCommand::Added(AddedCommand::ReplaySession(_)))
-        )
+    body.request().is_some() || matches!(body, Body::RollForward { .. } | Body::ReplaySession(_))
 }
 
 /// Precedes every command. A client's change is never refused; it ends the pause, and so aborts the transaction.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dfs_meta::machine::added::AddedCommand;
+use dfs_meta::Body;
 use dfs_meta::machine::effects::Effects;
 use dfs_meta::machine::ops::session_journal::{Record, ReplaySession};
 use dfs_meta::state::rows::session_journals::open_journal;
@@ -37,7 +37,7 @@ pub(super) async fn advance(namenode: &Namenode, session: SessionId) -> Result<P
     opens::release_before_end(namenode, session, &named_inodes(&records)).await?;
     loop {
         let replay = ReplaySession { session, chunk, records: records.clone() };
-        match namenode.propose(AddedCommand::ReplaySession(replay).into()).await {
+        match namenode.propose(Body::ReplaySession(replay)).await {
             Ok(_) => break,
             Err(error) if error.kind.retryable() || records.is_empty() => return Err(error),
             // The client has broken the rules, or a recovery of the quorum has lost what the records build on.

@@ -25,14 +25,14 @@ pub fn disable_keys(view: &dyn View, wanted: &Restore<'_>, enabled: &ConfirmedKe
     Ok(changes)
 }
 
-/// `AddedCommand::ConfirmKeys`. Group 0 adds the keys to its list, and the other groups copy that list.
+/// `Body::ConfirmKeys`. Group 0 adds the keys to its list, and the other groups copy that list.
 pub(crate) fn apply(tx: &mut Tx<'_>, keys: &ConfirmedKeys) -> Result<(), Failure> {
     let is_copy = !groups::group_of(&tx.totals).is_first();
     let all = if is_copy { keys.clone() } else { confirmed_keys(tx.view())?.with(keys) };
     store(tx, &all)
 }
 
-/// `AddedCommand::NarrowKeys`.
+/// `Body::NarrowKeys`.
 pub(crate) fn narrow(tx: &mut Tx<'_>, copy: &ConfirmedKeys) -> Result<(), Failure> {
     let all = confirmed_keys(tx.view())?.narrowed_by(copy);
     store(tx, &all)

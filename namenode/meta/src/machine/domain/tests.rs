@@ -15,7 +15,6 @@ use dfs_proto::{Caller, SetAttr, WireError};
 use super::*;
 use crate::inspect::query::domains::{governance, list};
 use crate::machine::command::{Body, HolderChange};
-use crate::machine::history::HistoryCommand;
 use crate::state::view::Change;
 use crate::testing::{Rig, kind_of, mkdir, name};
 
@@ -34,7 +33,7 @@ fn limited(rig: &mut Rig, parent: InodeId, text: &str, bytes: u64) -> InodeId {
 
 /// Only a mount can commit data far beyond a quota.
 fn become_mount(rig: &mut Rig) {
-    rig.apply(Body::History(HistoryCommand::DeclareMount { session: rig.session, is_writable: true })).unwrap();
+    rig.apply(Body::DeclareMount { session: rig.session, is_writable: true }).unwrap();
 }
 
 fn pending_walks(rig: &Rig) -> Vec<InodeId> {

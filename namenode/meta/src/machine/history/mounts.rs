@@ -41,7 +41,7 @@ fn declared(view: &dyn View, session: SessionId) -> Result<Option<MountRow>, Fau
 }
 
 /// A writable mount stays writable, so that a delayed request cannot hide its changes.
-pub(super) fn declare(tx: &mut Tx<'_>, session: SessionId, is_writable: bool) -> Result<(), Failure> {
+pub(crate) fn declare(tx: &mut Tx<'_>, session: SessionId, is_writable: bool) -> Result<(), Failure> {
     if rows::session(tx.view(), session)?.is_some() && !declared(tx.view(), session)?.is_some_and(|row| row.is_writable)
     {
         tx.put(MountRow::key(session), &MountRow { is_writable })?;

@@ -76,7 +76,7 @@ pub fn due(view: &dyn View, now: Timestamp) -> Result<Vec<(InodeId, ScheduleRow)
     Ok(found)
 }
 
-/// The directories that need `HistoryCommand::Expire`.
+/// The directories that need `Body::ExpireSnapshots`.
 pub fn expiring(view: &dyn View) -> Result<Vec<InodeId>, Fault> {
     let mut found = Vec::new();
     for (directory, row) in rows::history::schedules(view)? {
@@ -179,7 +179,7 @@ fn take_whole(tx: &mut Tx<'_>, wanted: &SnapshotRow, flush: Flush) -> Result<(),
     if taken == before { Ok(()) } else { protection::lock_scheduled(tx, (InodeId::ROOT, taken)) }
 }
 
-pub(super) fn expire(tx: &mut Tx<'_>, directory: InodeId) -> Result<(), Failure> {
+pub(crate) fn expire(tx: &mut Tx<'_>, directory: InodeId) -> Result<(), Failure> {
     let Some(schedule) = tx.get(&ScheduleRow::key(directory))? else { return Ok(()) };
     if rows::inode(tx.view(), directory)?.is_none() {
         return Ok(end(tx, directory)?);

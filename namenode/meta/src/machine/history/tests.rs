@@ -5,12 +5,13 @@ use dfs_proto::msg::admin::Trash;
 use dfs_proto::msg::history::{ChangeAction, Cursor, HistoryReply, HistoryRequest, Retention, Snapshot, listing_of};
 use dfs_proto::msg::keys::{KeyInfo, RESTRICTED_IDS, Scope};
 use dfs_proto::msg::meta::{Op, Query, RenameMode};
-use dfs_proto::{Role, SnapshotId, Timestamp, WireError};
+use dfs_proto::{Name, Role, SessionId, SnapshotId, Timestamp, WireError};
 
 use super::*;
 use crate::inspect::{history, risk};
-use crate::machine::command::{Body, Command};
+use crate::machine::command::{Body, Command, Reply};
 use crate::machine::past::sweep::{Swept, Uncovered, needless};
+use crate::machine::rules;
 use crate::state::rows::SnapshotsRow;
 use crate::state::view::{Change, Table};
 use crate::testing::{HOLDER, Rig, Watched, kind_of, mkdir, name};
@@ -43,14 +44,7 @@ fn ask(rig: &Rig, key: NodeId, request: HistoryRequest) -> Result<HistoryReply, 
 
 fn change(rig: &mut Rig, key: NodeId, directory: InodeId, change: SnapshotChange) -> Result<HistoryReply, WireError> {
     let (is_admin, caller, flush) = (key == HOLDER, rig.caller.clone(), Flush::default());
-    rig.apply(Body::History(HistoryCommand::Change {
-        key,
-        is_admin,
-        caller,
-        directory,
-        change: change.clone(),
-        flush,
-    }))?;
+    rig.apply(Body::ChangeSnapshot { key, is_admin, caller, directory, change: change.clone(), flush, call: None })?;
     ask(rig, key, HistoryRequest::Change { directory, change })
 }
 
@@ -129,15 +123,7 @@ fn a_repeated_hadoop_snapshot_writes_no_row_and_a_retry_fences_it() {
     let (mut rig, directory, _) = tenants();
     let (call, change) = (CallAttempt { id: [1; 16], number: 0 }, SnapshotChange::Take { name: name("a"), mark: 1 });
     let (caller, flush) = (Caller::ROOT, Flush::default());
-    let body = Body::History(HistoryCommand::HadoopChange {
-        key: HOLDER,
-        is_admin: true,
-        caller,
-        directory,
-        change,
-        flush,
-        call,
-    });
+    let body = Body::ChangeSnapshot { key: HOLDER, is_admin: true, caller, directory, change, flush, call: Some(call) };
     rig.apply(body.clone()).unwrap();
     rig.mkdir(directory, "later");
     let again =
@@ -160,7 +146,7 @@ fn older_names_are_indexed_while_they_change() {
     assert_eq!(rename(&mut rig, (directory, "0"), (directory, "renamed")), None);
     rig.unlink(directory, "10", None).unwrap();
     while links::complete_from(&rig.state).unwrap().is_none() {
-        rig.apply(Body::History(HistoryCommand::IndexLinks)).unwrap();
+        rig.apply(Body::IndexLinks).unwrap();
     }
     let watched = Watched::new(&rig.state);
     let paths = risk::paths(&watched, &[files[11], files[9]]).unwrap();
@@ -253,10 +239,10 @@ fn schedules_share_numbers_and_keep_the_first_snapshot_of_each_period() {
     take(&mut rig, HOLDER, ours, "manual").unwrap();
     // Hours 96 and 264 begin Mondays. Each hour has a second, repeated command.
     for hour in (0..=340).flat_map(|hour| [hour, hour]) {
-        let command = HistoryCommand::TakeScheduled { name: name(&hour.to_string()), flush: Flush::default() };
-        apply_at(&mut rig, hour * 3600, Body::History(command));
+        let command = Body::TakeScheduled { name: name(&hour.to_string()), flush: Flush::default() };
+        apply_at(&mut rig, hour * 3600, command);
         for directory in schedules::expiring(&rig.state).unwrap() {
-            apply_at(&mut rig, hour * 3600, Body::History(HistoryCommand::Expire { directory }));
+            apply_at(&mut rig, hour * 3600, Body::ExpireSnapshots { directory });
         }
     }
     rig.recount();
@@ -387,7 +373,7 @@ fn a_change_that_is_too_large_to_record_asks_for_a_rescan() {
 #[test]
 fn a_cursor_expires_by_age_by_size_and_when_the_feed_was_off() {
     let causes: [fn(&mut Rig); 3] = [
-        |rig| apply_at(rig, 10_000, Body::History(HistoryCommand::TrimFeed)),
+        |rig| apply_at(rig, 10_000, Body::TrimFeed),
         |rig| (0..110).for_each(|number| _ = rig.create(ROOT, &format!("{number:0255}"))),
         |rig| [0, 1].into_iter().for_each(|hours| set(rig, Setting::ChangeFeedHours, hours)),
     ];
@@ -396,7 +382,7 @@ fn a_cursor_expires_by_age_by_size_and_when_the_feed_was_off() {
         set(&mut rig, Setting::ChangeFeedHours, 1);
         follow(&rig, ours, &mut cursor).unwrap();
         rig.create(ours, "file");
-        rig.apply(Body::History(HistoryCommand::TrimFeed)).unwrap();
+        rig.apply(Body::TrimFeed).unwrap();
         assert_eq!(follow(&rig, ours, &mut { cursor }).unwrap().len(), 1);
         cause(&mut rig);
         assert_eq!(kind_of(follow(&rig, ours, &mut cursor)), STALE);
@@ -438,7 +424,7 @@ fn a_mount_stays_writable_until_its_session_ends() {
     use mounts::Buffering::{Mount, Never, Unknown};
     let mut rig = Rig::new();
     let session = rig.session;
-    let declare = |is_writable| Body::History(HistoryCommand::DeclareMount { session, is_writable });
+    let declare = |is_writable| Body::DeclareMount { session, is_writable };
     assert_eq!(mounts::buffering(&rig.state, session).unwrap(), Unknown);
     for (is_writable, expected) in [(false, Never), (true, Mount), (false, Mount)] {
         rig.apply(declare(is_writable)).unwrap();
@@ -563,7 +549,7 @@ fn a_restore_removes_only_the_s3_acl_and_only_for_a_writer() {
         rig.become_user(5, 5);
         let body = Box::new(rig.client(Op::RemoveXattr { inode, name }, Vec::new()));
         let qualifier = dfs_proto::msg::added::Qualifier::Unshare { source };
-        assert_eq!(kind_of(rig.apply(AddedCommand::Qualified { qualifier, body }.into())), refusal);
+        assert_eq!(kind_of(rig.apply(Body::Qualified { qualifier, body })), refusal);
         assert_eq!(rig.attr(inode).xattrs.is_empty(), refusal.is_none());
     }
 }
@@ -578,7 +564,7 @@ fn a_key_moves_only_from_a_removed_directory_to_an_unused_one() {
     assert_eq!(command(&rig, new), None);
     rig.rmdir(ROOT, "ours").unwrap();
     for (target, refusal) in [(theirs, DENIED), (new, None)] {
-        rig.apply(AddedCommand::RestoreKeys(command(&rig, target).unwrap()).into()).unwrap();
+        rig.apply(Body::RestoreKeys(command(&rig, target).unwrap())).unwrap();
         assert_eq!(reach(&rig, target), refusal);
     }
 }

@@ -108,7 +108,7 @@ fn has_name(view: &dyn View, inode: InodeId) -> Result<bool, Fault> {
     }
 }
 
-/// `AddedCommand::Forfeit`.
+/// `Body::Forfeit`.
 pub(crate) fn forfeit(tx: &mut Tx<'_>, session: SessionId) -> Result<(), Fault> {
     if rules::hold(tx.view(), RULES)? && rows::session(tx.view(), session)?.is_some() {
         tx.put(ForfeitRow::key(session), &ForfeitRow)?;
@@ -159,9 +159,7 @@ mod tests {
     use dfs_proto::msg::meta::{LockMode, LockOwner, LockRange, NewNode, Op, OpReply};
 
     use super::*;
-    use crate::machine::added::AddedCommand;
     use crate::machine::command::{Body, Reply};
-    use crate::machine::history::HistoryCommand;
     use crate::testing::{Rig, kind_of, name};
 
     const LOST: Option<ErrorKind> = Some(ErrorKind::NoLocks);
@@ -180,7 +178,7 @@ mod tests {
     /// Switches to the session of a new mount.
     fn mount(rig: &mut Rig) {
         rig.open_session();
-        rig.apply(Body::History(HistoryCommand::DeclareMount { session: rig.session, is_writable: true })).unwrap();
+        rig.apply(Body::DeclareMount { session: rig.session, is_writable: true }).unwrap();
     }
 
     fn mount_with(rig: &mut Rig, inode: InodeId, claim: LockClaim) -> SessionId {
@@ -216,7 +214,7 @@ mod tests {
 
     fn reclaim(rig: &mut Rig, from: SessionId, inode: InodeId, claim: LockClaim) -> Option<ErrorKind> {
         let body = Box::new(rig.client(Op::Lock { inode, claim }, Vec::new()));
-        kind_of(rig.apply(AddedCommand::Qualified { qualifier: Qualifier::Reclaim { from }, body }.into()))
+        kind_of(rig.apply(Body::Qualified { qualifier: Qualifier::Reclaim { from }, body }))
     }
 
     #[test]
@@ -271,7 +269,7 @@ mod tests {
         let lock = claim(0, LockMode::Exclusive);
         let (mut rig, inode) = rig_with_file(RULES);
         let evicted = mount_with(&mut rig, inode, lock);
-        rig.apply(AddedCommand::Forfeit(evicted).into()).unwrap();
+        rig.apply(Body::Forfeit(evicted)).unwrap();
         expire(&mut rig, evicted);
         assert_eq!(reclaim(&mut rig, evicted, inode, lock), LOST);
 
@@ -314,7 +312,7 @@ mod tests {
         let mut keeps = |name: &str, offset: u64| {
             let (inode, op) = (InodeId(first.0 + offset), masked_mkdir(name));
             let (qualifier, body) = (Qualifier::Numbered { from, inode }, Box::new(rig.client(op, Vec::new())));
-            rig.apply(AddedCommand::Qualified { qualifier, body }.into()).unwrap();
+            rig.apply(Body::Qualified { qualifier, body }).unwrap();
             rig.lookup(InodeId::ROOT, name).unwrap().inode == inode
         };
         let kept = [keeps("a", 1), keeps("b", 1), keeps("c", 0), keeps("d", 3), keeps("e", 4)];

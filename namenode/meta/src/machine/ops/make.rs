@@ -226,6 +226,7 @@ mod tests {
     use dfs_proto::msg::meta::Op;
 
     use super::*;
+    use crate::machine::command::Body;
     use crate::testing::{Rig, kind_of, mkdir, name};
 
     fn make(parent: InodeId, text: &str, node: NewNode, mode: u16) -> Op {
@@ -359,7 +360,7 @@ mod tests {
                 private: false,
             };
             let body = Box::new(rig.client(op, Vec::new()));
-            rig.apply(crate::machine::added::AddedCommand::Qualified { qualifier, body }.into())
+            rig.apply(Body::Qualified { qualifier, body })
         };
         make(&mut rig, InodeId::ROOT, "dir", NewNode::Directory, 0o2777).unwrap();
         let dir = rig.lookup(InodeId::ROOT, "dir").unwrap().inode;

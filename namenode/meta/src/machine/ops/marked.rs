@@ -67,13 +67,12 @@ mod tests {
     use dfs_proto::msg::meta::NewNode;
 
     use super::*;
-    use crate::machine::added::AddedCommand;
-    use crate::machine::command::Outcome;
+    use crate::machine::command::{Body, Outcome};
     use crate::testing::{Rig, kind_of, name, xattr_name};
 
     fn send(rig: &mut Rig, op: Op, qualifier: Qualifier) -> Outcome {
         let body = Box::new(rig.client(op, Vec::new()));
-        rig.apply(AddedCommand::Qualified { qualifier, body }.into())
+        rig.apply(Body::Qualified { qualifier, body })
     }
 
     fn make_path(rig: &mut Rig, parent: InodeId, path: &[&str], mode: u16, attribute: &str) -> Outcome {

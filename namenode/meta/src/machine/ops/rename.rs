@@ -232,7 +232,6 @@ mod tests {
     use dfs_proto::msg::meta::Op;
 
     use super::*;
-    use crate::machine::added::AddedCommand;
     use crate::machine::command::{Body, Outcome};
     use crate::state::rows::{Row, RulesRow};
     use crate::state::view::Change;
@@ -271,7 +270,7 @@ mod tests {
     /// A rename from `a` to `b` with the qualifier.
     fn rename_over(rig: &mut Rig, parent: InodeId, expected: Option<FilePermissions>, keeps_young: bool) -> Outcome {
         let body = Box::new(rig.client(replace((parent, "a"), (parent, "b")), Vec::new()));
-        rig.apply(AddedCommand::Qualified { qualifier: Qualifier::Replace { expected, keeps_young }, body }.into())
+        rig.apply(Body::Qualified { qualifier: Qualifier::Replace { expected, keeps_young }, body })
     }
 
     #[test]

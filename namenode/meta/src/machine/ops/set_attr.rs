@@ -303,6 +303,7 @@ mod tests {
     use dfs_proto::{Attr, Timestamp, WireError};
 
     use super::*;
+    use crate::machine::command::Body;
     use crate::testing::{Rig, kind_of};
 
     fn set(rig: &mut Rig, inode: InodeId, set: SetAttr) -> Result<Attr, WireError> {
@@ -459,7 +460,7 @@ mod tests {
                 set(&mut rig, file, size(bytes)).unwrap();
             }
             while !rows::truncations::truncations(&rig.state).unwrap().is_empty() {
-                rig.apply(crate::machine::added::AddedCommand::ContinueTruncation(file).into()).unwrap();
+                rig.apply(Body::ContinueTruncation(file)).unwrap();
             }
             assert_eq!(rig.attr(file).size_bytes, later_size.unwrap_or(5));
         }

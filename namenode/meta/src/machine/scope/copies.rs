@@ -6,7 +6,6 @@ use dfs_proto::msg::keys::{KeyInfo, Scope};
 use dfs_proto::{ErrorKind, InodeId, NodeId, SnapshotId};
 use serde::{Deserialize, Serialize};
 
-use crate::machine::added::AddedCommand;
 use crate::machine::command::Body;
 use crate::machine::ops::keys;
 use crate::machine::tx::{Failure, Tx, refuse, settle};
@@ -48,7 +47,7 @@ pub enum AccessCommand {
 
 impl From<AccessCommand> for Body {
     fn from(command: AccessCommand) -> Body {
-        AddedCommand::Access(Box::new(command)).into()
+        Body::Access(Box::new(command))
     }
 }
 

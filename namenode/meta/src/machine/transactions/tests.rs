@@ -123,7 +123,7 @@ impl Pair {
 
 fn history(directory: InodeId, change: SnapshotChange) -> Body {
     let (caller, flush) = (Caller::ROOT, Flush::default());
-    Body::History(HistoryCommand::Change { key: HOLDER, is_admin: true, caller, directory, change, flush })
+    Body::ChangeSnapshot { key: HOLDER, is_admin: true, caller, directory, change, flush, call: None }
 }
 
 fn take(directory: InodeId, text: &str) -> Body {
@@ -295,9 +295,7 @@ fn no_junction_comes_to_lie_below_a_quota() {
     pair.first.apply(limit(limited)).unwrap();
     let refusals = [
         kind_of(pair.first.apply(limit(ROOT))),
-        kind_of(
-            pair.first.apply(AddedCommand::OwnerQuota { directory: pair.teams, change: OwnerChange::Count }.into()),
-        ),
+        kind_of(pair.first.apply(Body::OwnerQuota { directory: pair.teams, change: OwnerChange::Count })),
         kind_of(pair.run(&pair.addition(limited, "j"))),
         kind_of(pair.first.op(rename((ROOT, "teams"), (limited, "teams"), RenameMode::Replace))),
         kind_of(pair.first.op(rename((limited, "d"), (pair.teams, "j"), RenameMode::Exchange))),
@@ -357,7 +355,7 @@ fn a_compliance_lock_keeps_the_replication_of_the_parts() {
     let change =
         ProtectionChange::Lock { snapshot, end: RetentionEnd::AfterSeconds(99), mode: Some(RetentionMode::Compliance) };
     let lock = Protect { key: HOLDER, is_admin: true, caller: Caller::ROOT, agreed: pair.first.now(), change };
-    pair.first.apply(AddedCommand::Protect(lock).into()).unwrap();
+    pair.first.apply(Body::Protect(lock)).unwrap();
     pair.finish();
     assert_eq!(replication_floor(&pair.second.state).unwrap(), 2);
 }

@@ -6,14 +6,13 @@ use dfs_proto::msg::owners::{Subject, UNLIMITED};
 use super::*;
 use crate::inspect::moves::MoveCount;
 use crate::inspect::query::owners::{Selection, report};
-use crate::machine::added::AddedCommand;
 use crate::machine::domain::owners::usage_of;
 use crate::machine::domain::settings::RestoreSettings;
 use crate::state::rows::owners::{UsageRow, all_limits};
 use crate::testing::HOLDER;
 
 pub fn configure(rig: &mut Rig, directory: InodeId, change: OwnerChange) -> Option<ErrorKind> {
-    kind_of(rig.apply(AddedCommand::OwnerQuota { directory, change }.into()))
+    kind_of(rig.apply(Body::OwnerQuota { directory, change }))
 }
 
 pub fn chown(rig: &mut Rig, inode: InodeId, uid: u32, gid: u32) -> Option<ErrorKind> {
@@ -131,7 +130,7 @@ fn limits_end_with_their_directory_and_return_with_an_administrators_restore() {
     let target = rig.mkdir(ROOT, "shared").inode;
     for (is_admin, expected) in [(false, Vec::new()), (true, limits)] {
         let restore = RestoreSettings { key: HOLDER, is_admin, caller: Caller::ROOT, source, target, with_quota: true };
-        rig.apply(AddedCommand::RestoreSettings(restore).into()).unwrap();
+        rig.apply(Body::RestoreSettings(restore)).unwrap();
         assert_eq!(all_limits(&rig.state, target).unwrap(), expected);
     }
 }

@@ -9,8 +9,7 @@ use super::owners::{chown, configure, shared};
 use super::*;
 use crate::inspect::purge::owners::beyond_owner_limits;
 use crate::inspect::purge::quotas::beyond_quota;
-use crate::machine::added::AddedCommand;
-use crate::machine::history::{Flush, HistoryCommand, schedules};
+use crate::machine::history::{Flush, schedules};
 use crate::machine::past::sweep::{Swept, needless};
 use crate::state::rows::retained::{self as retained_rows, next_recount};
 use crate::testing::HOLDER;
@@ -25,7 +24,7 @@ fn rig_with(quota_history: u64) -> Rig {
 
 fn request(rig: &mut Rig, is_admin: bool, directory: InodeId, change: SnapshotChange) -> Result<(), WireError> {
     let (key, caller, flush) = (HOLDER, rig.caller.clone(), Flush::default());
-    rig.apply(Body::History(HistoryCommand::Change { key, is_admin, caller, directory, change, flush })).map(drop)
+    rig.apply(Body::ChangeSnapshot { key, is_admin, caller, directory, change, flush, call: None }).map(drop)
 }
 
 fn take_as(rig: &mut Rig, is_admin: bool, directory: InodeId) -> Result<SnapshotId, WireError> {
@@ -45,7 +44,7 @@ fn remove(rig: &mut Rig, directory: InodeId, snapshot: SnapshotId) {
     let swept = rows::snapshots_row(&rig.state).unwrap().map(|row| row.removed);
     rig.apply(Body::ForgetPast { keys, swept }).unwrap();
     while next_recount(&rig.state).unwrap().is_some() {
-        rig.apply(AddedCommand::RecountSnapshots.into()).unwrap();
+        rig.apply(Body::RecountSnapshots).unwrap();
     }
 }
 
@@ -233,7 +232,7 @@ fn totals_stay_right_while_directories_with_snapshots_move_and_lose_their_quotas
             }
         }
         taken.into_iter().for_each(|(directory, snapshot)| remove(&mut rig, directory, snapshot));
-        rig.apply(AddedCommand::RecountSnapshots.into()).unwrap();
+        rig.apply(Body::RecountSnapshots).unwrap();
         finish_walks(&mut rig);
         assert_eq!(retained_rows::counted_roots(&rig.state, 1), Ok(Vec::new()), "seed {seed}");
     }

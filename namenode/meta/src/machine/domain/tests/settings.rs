@@ -3,7 +3,6 @@
 use dfs_proto::msg::policy::Storage;
 
 use super::*;
-use crate::machine::added::AddedCommand;
 use crate::machine::domain::settings::{RestoreSettings, in_snapshot};
 use crate::machine::past::sweep::{Swept, needless};
 use crate::testing::HOLDER;
@@ -63,7 +62,7 @@ fn an_owner_restores_all_but_a_storage_class_and_only_to_a_new_directory() {
         let caller = Caller { uid, ..Caller::ROOT };
         let command = RestoreSettings { key: HOLDER, is_admin, caller, source, target, with_quota: true };
         assert_eq!(command.plan(&rig.state).unwrap().unwrap().is_incomplete, is_incomplete);
-        rig.apply(AddedCommand::RestoreSettings(command).into()).unwrap();
+        rig.apply(Body::RestoreSettings(command)).unwrap();
         let found = rows::domain(&rig.state, target).unwrap().map(|row| (row.quota.bytes, row.policy));
         assert_eq!(found, expected.map(|policy| (Some(10), policy)));
     }

@@ -4,7 +4,6 @@ use dfs_proto::settings::Setting;
 use dfs_proto::{Epoch, SessionId};
 
 use super::*;
-use crate::machine::added::AddedCommand;
 use crate::machine::command::{Body, Event};
 use crate::machine::private::{self, Touched};
 use crate::testing::{NODES, Rig, kind_of, name};
@@ -206,7 +205,7 @@ fn a_leased_journal_blocks_its_own_session_which_cannot_discard_it_after_a_revoc
     let begin = |rig: &mut Rig| {
         let op = Op::BeginJournal { inode, grant: rig.grant(inode), chunk };
         let body = Box::new(rig.client(op, vec![]));
-        kind_of(rig.apply(AddedCommand::Qualified { qualifier: Qualifier::Leased, body }.into()))
+        kind_of(rig.apply(Body::Qualified { qualifier: Qualifier::Leased, body }))
     };
     let commit = |rig: &mut Rig| {
         let files = vec![rig.file_commit(inode, vec![])];
@@ -221,7 +220,7 @@ fn a_leased_journal_blocks_its_own_session_which_cannot_discard_it_after_a_revoc
     assert_eq!(kind_of(lease(&mut rig, LeaseChange::Recover)), Some(ErrorKind::Private));
     assert_eq!(kind_of(rig.unlink(InodeId::ROOT, "a", None)), Some(ErrorKind::Private));
 
-    rig.apply(AddedCommand::RevokeJournal { inode, chunk }.into()).unwrap();
+    rig.apply(Body::RevokeJournal { inode, chunk }).unwrap();
     rig.op(Op::Share { inodes: vec![inode] }).unwrap();
     assert_eq!(commit(&mut rig), Some(ErrorKind::Private));
     let seal = ChunkCommit { chunk, epoch: Epoch::FIRST, len: 0, replicas: NODES[..3].to_vec(), seal: true };
