@@ -16,10 +16,8 @@ mod window;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_proto::extended::Extended;
-use dfs_proto::msg::added_data::{AddedDataRequest, AnyDataRequest};
+use dfs_proto::WireError;
 use dfs_proto::msg::data::DataRequest;
-use dfs_proto::{WireError, release};
 use dfs_rpc::endpoint::is_trusted;
 use dfs_rpc::trace::{self, TraceId};
 use dfs_rpc::virtual_time::Cost;
@@ -50,7 +48,7 @@ impl Handler for DataService {
     async fn handle(&self, connection: &Connection, mut send: SendStream, mut recv: RecvStream) {
         Cost::DataStreams.add(1);
         let (mut request, mut id) =
-            match tokio::time::timeout(REQUEST_DEADLINE, recv.recv_request::<AnyDataRequest>()).await {
+            match tokio::time::timeout(REQUEST_DEADLINE, recv.recv_request::<DataRequest>()).await {
                 Ok(Ok(request)) => request,
                 Ok(Err(error)) => {
                     debug!(%error, "cannot read the request");
@@ -61,19 +59,8 @@ impl Handler for DataService {
                     return send.reset();
                 }
             };
-        loop {
-            let read = match request {
-                Extended::Released(request) => return self.serve_last(connection, request, id, send, recv).await,
-                Extended::Added(AddedDataRequest::KeepOpen(read)) => read,
-                // A process that is stopping leaves its identity to the next one.
-                Extended::Added(AddedDataRequest::Boot) if self.node.leaving.is_cancelled() => return send.reset(),
-                Extended::Added(AddedDataRequest::Boot) => {
-                    let _ =
-                        tokio::time::timeout(REQUEST_DEADLINE, send.send(&Ok::<_, WireError>(self.node.boot))).await;
-                    return send.finish();
-                }
-            };
-            if !read::serve(&self.node, connection, read, id, &mut send).await {
+        while let DataRequest::KeepOpen { read } = request {
+            if !read::serve(&self.node, connection, *read, id, &mut send).await {
                 return;
             }
             let next = tokio::time::timeout(IDLE_DEADLINE, recv.recv_request());
@@ -82,6 +69,7 @@ impl Handler for DataService {
                 _ => return send.finish(),
             };
         }
+        self.serve_last(connection, request, id, send, recv).await;
     }
 }
 
@@ -120,11 +108,13 @@ impl DataService {
                 let _ = tokio::time::timeout(REQUEST_DEADLINE, send.send(&answer)).await;
                 send.finish();
             }
-            DataRequest::Bulk => {
-                let answer = Err::<(), _>(release::retired("Bulk"));
-                let _ = tokio::time::timeout(REQUEST_DEADLINE, send.send(&answer)).await;
+            // A process that is stopping leaves its identity to the next one.
+            DataRequest::Boot if node.leaving.is_cancelled() => send.reset(),
+            DataRequest::Boot => {
+                let _ = tokio::time::timeout(REQUEST_DEADLINE, send.send(&Ok::<_, WireError>(node.boot))).await;
                 send.finish();
             }
+            DataRequest::KeepOpen { .. } => unreachable!("`handle` serves the requests that keep their stream open"),
             DataRequest::Manage(request) => {
                 manage::serve(node, connection, request, send).instrument(info_span!("manage")).await;
             }

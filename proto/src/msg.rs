@@ -2,7 +2,6 @@
 
 pub mod activity;
 pub mod added;
-pub mod added_data;
 pub mod admin;
 pub mod backup;
 pub mod blame;

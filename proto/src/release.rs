@@ -55,12 +55,6 @@ impl fmt::Display for NewVariant {
     }
 }
 
-/// The error for a request that neither this release nor the previous one sends. Its variant only reserves the tag.
-pub fn retired(request: &str) -> WireError {
-    let text = format!("this version of dfs no longer serves the request {request}; upgrade the program that sent it");
-    WireError::new(ErrorKind::NotSupported, text)
-}
-
 /// The first variant in `value`, at any depth, that the previous release cannot decode.
 ///
 /// `JunctionRequest::Step` and its reply carry encoded bytes, so this does not see a new step of a transaction.

@@ -5,7 +5,6 @@ use std::path::Path;
 
 use dfs_golden::Golden;
 use dfs_proto::msg::added::{Added, AddedReply, AddedRequest, Qualifier};
-use dfs_proto::msg::added_data::AddedDataRequest;
 use dfs_proto::msg::quotas::{QuotaReply, QuotaRequest};
 use dfs_proto::msg::{
     admin, backup, clients, compression, console, data, diagnose, gateway, group, groups, history, junctions, keys,
@@ -51,7 +50,7 @@ fn messages_keep_their_bytes() {
     add!(group::GroupRequest, group::GroupReply, group::MemberRole);
     add!(groups::GroupsRequest, groups::GroupsReply, groups::SharedItem);
     add!(data::DataRequest, data::AppendEvent, data::Manage, data::ManageReply);
-    add!(data::ReplicaState, data::LocalUse, AddedDataRequest);
+    add!(data::ReplicaState, data::LocalUse);
     add!(data::ReadReply, data::LocalDoor, data::LocalHello, data::LocalOpen, data::LocalChunk);
     add!(Result<meta::MetaReply, WireError>, ErrorKind, FileKind, SetTime, XattrMode, Access, SocketAddr);
     golden.value("Attr", attr());

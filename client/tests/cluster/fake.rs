@@ -18,7 +18,6 @@ use dfs_proto::extended::Extended;
 use dfs_proto::frame_slice::FrameSlice;
 use dfs_proto::limits::FRAME_MAX;
 use dfs_proto::msg::added::{Added, AddedReply, AddedRequest, AnyRequest, Qualifier};
-use dfs_proto::msg::added_data::{AddedDataRequest, AnyDataRequest};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, Liveness};
 use dfs_proto::msg::backup::{BackupReply, BackupRequest};
 use dfs_proto::msg::data::{AppendEvent, DataRequest, FRAME_HEADER_LEN, LocalDoor, ReadReply, append_item};
@@ -979,11 +978,12 @@ impl Datanode {
                 self.read(chunks.into_iter().map(|of| (of.chunk, of.ranges)).collect(), true, send).await
             }
             // It has no files, and QUIC only.
-            DataRequest::Local | DataRequest::Bulk => {
+            DataRequest::Local => {
                 let refusal = WireError::new(ErrorKind::NotSupported, "no other way");
                 send.send(&Err::<LocalDoor, _>(refusal)).await
             }
             DataRequest::ReadDecoded { .. } => panic!("these tests have no stripes"),
+            DataRequest::KeepOpen { .. } | DataRequest::Boot => panic!("no client sends this request here"),
             DataRequest::Manage(_) => panic!("no client of these tests manages a datanode"),
         }
     }
@@ -991,10 +991,10 @@ impl Datanode {
 
 impl Handler for Datanode {
     async fn handle(&self, _: &Connection, mut send: SendStream, mut recv: RecvStream) {
-        while let Ok((request, _)) = recv.recv_request::<AnyDataRequest>().await {
-            let stays_open = matches!(request, Extended::Added(_));
-            let (Extended::Released(request) | Extended::Added(AddedDataRequest::KeepOpen(request))) = request else {
-                return;
+        while let Ok((request, _)) = recv.recv_request::<DataRequest>().await {
+            let (request, stays_open) = match request {
+                DataRequest::KeepOpen { read } => (*read, true),
+                other => (other, false),
             };
             // A client that has gone away is no failure of the datanode.
             if self.serve(request, &mut send, &mut recv).await.is_err() || !stays_open {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::msg::data::{FRAME_HEADER_LEN, LocalChunk, LocalHello, LocalOpen, LocalUse};
-use dfs_proto::{Access, ErrorKind, FrameHeader, PeerIdentity, WireError, release};
+use dfs_proto::{Access, ErrorKind, FrameHeader, PeerIdentity, WireError};
 use dfs_rpc::{Handler, LocalListener, LocalStream, RpcError};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, info_span, warn};
@@ -61,7 +61,6 @@ async fn receive(
             let files = serve_files(&service.node, connection.peer(), stream);
             stop.run_until_cancelled(files).await.unwrap_or(Ok(()))
         }
-        LocalUse::RingStream => within(SEND_DEADLINE, stream.send(&Err::<(), _>(release::retired("RingStream")))).await,
         LocalUse::Stream => {
             within(SEND_DEADLINE, stream.send(&Ok::<_, WireError>(()))).await?;
             let peer = connection.peer();

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use dfs_proto::limits::{CHUNK_MAX, FRAME_MAX, READ_RANGES_MAX};
 use dfs_proto::msg::activity::Load;
 use dfs_proto::msg::added::AddedRequest;
-use dfs_proto::msg::added_data::SHORT_READ_MAX;
+use dfs_proto::msg::data::SHORT_READ_MAX;
 use dfs_proto::msg::data::{ChunkRanges, DataRequest, ReadReply};
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::{Access, Capability, ChunkId, Epoch, ErrorKind, Role, WireError};

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 
 use bytes::Bytes;
 use dfs_proto::ChunkId;
-use dfs_proto::msg::added_data::SHORT_READ_MAX;
+use dfs_proto::msg::data::SHORT_READ_MAX;
 use parking_lot::Mutex;
 
 use super::chunk_file::{ChunkFile, Stamp};

@@ -3,7 +3,7 @@
 
 use std::io;
 
-use dfs_proto::msg::added_data::SHORT_READ_MAX;
+use dfs_proto::msg::data::SHORT_READ_MAX;
 use dfs_proto::{ChunkId, Epoch, FrameHeader};
 use dfs_rpc::virtual_time::Cost;
 

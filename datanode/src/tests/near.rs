@@ -78,16 +78,6 @@ async fn a_stream_within_the_machine_is_one_of_the_data_plane() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_for_a_tcp_ticket_is_refused_permanently() {
-    let rig = Rig::start(1).await;
-    let (mut send, mut recv) = rig.stream(1).await;
-    send.send(&DataRequest::Bulk).await.unwrap();
-    let refusal = recv.recv::<Result<[u8; 32], WireError>>().await.unwrap().unwrap_err();
-    assert!(refusal.kind == ErrorKind::NotSupported && !refusal.kind.retryable());
-    rig.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn a_stream_within_the_machine_ends_with_the_connection_beside_it() {
     let rig = Rig::start(1).await;
     let connection = rig.connection(1).await;

@@ -2,7 +2,6 @@
 
 use dfs_proto::frame_slice::FrameSlice;
 use dfs_proto::limits::{FRAME_MAX, READ_RANGES_MAX};
-use dfs_proto::msg::added_data::{AddedDataRequest, AnyDataRequest};
 use dfs_proto::msg::data::{ChunkRanges, DataRequest, FRAME_HEADER_LEN, ReadReply};
 use dfs_proto::{Access, Capability, ChunkId, Epoch, ErrorKind, FrameHeader, Timestamp, WireError};
 
@@ -78,7 +77,7 @@ async fn each_read_on_a_kept_stream_is_checked_and_a_refusal_ends_the_stream() {
     let frames = frames(chunk, &LENS);
     rig.write_chunk(chunk, &[1], &frames).await;
     let read = |offset, capability| DataRequest::Read { chunk, epoch: Epoch::FIRST, offset, len: 1, capability };
-    let keeping = |request| AnyDataRequest::Added(AddedDataRequest::KeepOpen(request));
+    let keeping = |request| DataRequest::KeepOpen { read: Box::new(request) };
     let expired = Capability::sign(&rig.key(), chunk, Access::Read, CLIENT, Timestamp::default());
     for (refused, kind) in [
         (read(0, expired), ErrorKind::CapabilityExpired),

@@ -10,7 +10,7 @@ use dfs_meta::machine::groups::GroupsCommand;
 use dfs_meta::state::rows::{self, SessionRow};
 use dfs_proto::limits::{CLIENTS_MAX, NAMENODES_MAX, REPLICATION_MAX};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, ClientStatus, FileInfo, Member};
-use dfs_proto::{CapabilityKey, ClusterId, ErrorKind, InodeId, NodeId, Role, SessionId, WireError, release};
+use dfs_proto::{CapabilityKey, ClusterId, ErrorKind, InodeId, NodeId, Role, SessionId, WireError};
 use dfs_rpc::{Connection, SendStream};
 use tokio::time::Instant;
 use tracing::info;
@@ -37,13 +37,11 @@ pub async fn answer(
             initialize(namenode, cluster, members, default_replication, min_copies).await?;
             Ok(AdminReply::Done)
         }
-        AdminRequest::Status => Err(release::retired("Status")),
         AdminRequest::StatusPage { from } => {
             let (status, next) = status::page(namenode, from).await?;
             Ok(AdminReply::StatusPage { status: Box::new(status), next })
         }
         AdminRequest::Fsck { root } => super::check::run(namenode, caller, root).await.map(AdminReply::Fsck),
-        AdminRequest::FileInfo { .. } => Err(release::retired("FileInfo")),
         AdminRequest::FileInfoPage { inode, from } => {
             namenode.leading()?;
             namenode.read_barrier().await?;

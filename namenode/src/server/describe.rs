@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dfs_meta::machine::effects::Effects;
 use dfs_metrics::Operation;
-use dfs_proto::msg::added::{AddedRequest, Call};
+use dfs_proto::msg::added::AddedRequest;
 use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::backup::BackupRequest;
 use dfs_proto::msg::clients::ClientsRequest;
@@ -163,9 +163,6 @@ fn of_admin(request: &AdminRequest) -> Description {
     let for_unrestricted_keys = unaudited("admin", USERS);
     let for_all_keys = of_mounts("admin");
     match request {
-        AdminRequest::Status | AdminRequest::FileInfo { .. } | AdminRequest::Keys(KeyRequest::Refresh { .. }) => {
-            retired()
-        }
         // With the status, a datanode's machine can run `dfs wait-healthy` without a client's key. Every peer must know
         // where the namenodes are, and keep its certificate current.
         AdminRequest::StatusPage { .. }

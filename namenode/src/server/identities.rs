@@ -3,7 +3,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use dfs_meta::state::rows;
-use dfs_proto::msg::added_data::{AddedDataRequest, AnyDataRequest};
+use dfs_proto::msg::data::DataRequest;
 use dfs_proto::msg::duplicates::Duplicate;
 use dfs_proto::msg::node::Heartbeat;
 use dfs_proto::{ErrorKind, NodeId, Plane, Role, WireError};
@@ -22,7 +22,7 @@ pub async fn admit(namenode: &Namenode, node: NodeId, source: IpAddr, heartbeat:
         return Ok(());
     };
     let target = Target { plane: Plane::Data, role: Role::Datanode, node, addr };
-    let request = AnyDataRequest::Added(AddedDataRequest::Boot);
+    let request = DataRequest::Boot;
     let response = Box::pin(ask_at(namenode.groups.pool.endpoint(), target, &request, PATIENCE)).await;
     let patience = namenode.process.config.timers.patience().suspect;
     // A copy may still advertise the address of its original.

@@ -14,9 +14,7 @@ use dfs_proto::limits::{CLIENTS_MAX, REVOKED_KEYS_MAX};
 use dfs_proto::msg::keys::{Expiring, KEY_PAGE_MAX, KeyInfo, KeyReply, KeyRequest, expires_soon, is_restricted};
 use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::msg::rotation::{Generations, Updates};
-use dfs_proto::{
-    CapabilityKey, ErrorKind, InodeId, NodeId, PeerIdentity, Role, Timestamp, WireError, refusals, release,
-};
+use dfs_proto::{CapabilityKey, ErrorKind, InodeId, NodeId, PeerIdentity, Role, Timestamp, WireError, refusals};
 use dfs_rpc::tls::updates::generations;
 use tokio::time::Instant;
 use tracing::info;
@@ -76,7 +74,6 @@ pub async fn answer(namenode: &Arc<Namenode>, peer: PeerIdentity, request: KeyRe
         }
         KeyRequest::Scope => namenode.read(|view| scope::of_key(view, peer.id))?.map(KeyReply::Scope),
         KeyRequest::Addresses => Ok(KeyReply::Addresses(namenode.sessions.addresses(CLIENTS_MAX))),
-        KeyRequest::Refresh { .. } => Err(release::retired("Keys(Refresh)")),
         KeyRequest::CheckIn { expires, revoked_digest, generations } => {
             rotation::note(namenode, peer.id, generations).await?;
             refresh(namenode, peer, generations, expires, revoked_digest).map(KeyReply::Updates)

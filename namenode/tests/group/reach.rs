@@ -1,13 +1,11 @@
-//! The client library against a group: replies larger than a frame, retired requests, and a leader at a new address.
+//! The client library against a group: replies larger than a frame, and a leader at a new address.
 
 use dfs_client::Options;
 use dfs_proto::limits::{COMMIT_EXTENTS_MAX, DIGEST_SHARDS};
-use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::group::GroupRequest;
-use dfs_proto::msg::keys::KeyRequest;
-use dfs_proto::msg::meta::{ChunkCommit, FileCommit, MetaRequest, NewNode, Op, OpReply};
+use dfs_proto::msg::meta::{ChunkCommit, FileCommit, NewNode, Op, OpReply};
 use dfs_proto::msg::node::{Heartbeat, VolumeStatus};
-use dfs_proto::{ErrorKind, Extent, InodeId, NodeId, RequestId, Role};
+use dfs_proto::{Extent, NodeId, RequestId, Role};
 
 use crate::datanodes::{Datanode, new_chunk};
 use crate::support::{Group, free_addr, make, until};
@@ -76,23 +74,6 @@ fn the_status_of_many_disks_is_read_in_pages() {
     let status = group.runtime.block_on(group.dfs(500, Options::default()).status_any()).unwrap();
     let found: Vec<_> = status.datanodes.iter().map(|node| (node.node.0, node.volumes.len())).collect();
     assert_eq!(found, ids.map(|id| (id, 200)).collect::<Vec<_>>());
-}
-
-#[test]
-fn retired_requests_are_refused_with_their_name() {
-    let group = Group::formed(1, |_| {});
-    let client = group.admin();
-    let refresh = KeyRequest::Refresh { expires: None, revoked_digest: 0 };
-    for (name, request) in [
-        ("Watch", MetaRequest::Watch { session: client.open_session().session }),
-        ("Status", MetaRequest::Admin(AdminRequest::Status)),
-        ("FileInfo", MetaRequest::Admin(AdminRequest::FileInfo { inode: InodeId::ROOT })),
-        ("Keys(Refresh)", MetaRequest::Admin(AdminRequest::Keys(refresh))),
-    ] {
-        let refusal = client.ask_leader(&request).unwrap_err();
-        assert_eq!(refusal.kind, ErrorKind::NotSupported);
-        assert!(refusal.message.contains(&format!("no longer serves the request {name};")), "{refusal}");
-    }
 }
 
 #[test]

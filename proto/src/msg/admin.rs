@@ -21,118 +21,113 @@ use crate::msg::upgrade::{UpgradeRequest, UpgradeStatus};
 use crate::msg::write_behind::LostChanges;
 use crate::name::Name;
 use crate::settings::Setting;
+use crate::tags::tagged;
 
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[tagged(retired(1, 3))]
+#[derive(Clone, Debug)]
 pub enum AdminRequest {
     /// Once in a cluster's life, to one namenode: forms the group and writes the cluster id, the root
     /// directory and the first capability key into the log. Refused by a node that has any state.
-    Initialize { cluster: ClusterId, members: Vec<Member>, default_replication: u8, min_copies: u8 },
-    /// Retired: namenodes answer `NotSupported`.
-    Status,
+    Initialize { cluster: ClusterId, members: Vec<Member>, default_replication: u8, min_copies: u8 } = 0,
     /// Recomputes everything from the rows and compares it with the live counters. Answer: `Fsck`.
     Fsck {
         /// Only what lies below this directory or file; the whole cluster if it is the root.
         root: InodeId,
-    },
-    /// Retired: namenodes answer `NotSupported`.
-    FileInfo { inode: InodeId },
+    } = 2,
     /// Writes the state down and purges the log behind it. Answer: `Done`.
-    PurgeLog,
+    PurgeLog = 4,
     /// Gives a datanode another duty, or only says what that would mean. Answer: `DutyPlan`.
-    ChangeDuty { node: NodeId, change: DutyChange, dry_run: bool },
+    ChangeDuty { node: NodeId, change: DutyChange, dry_run: bool } = 5,
     /// Has these datanodes (none: all that are live) verify every replica again. Answer: `Done`.
-    Scrub { nodes: Vec<NodeId> },
+    Scrub { nodes: Vec<NodeId> } = 6,
     /// About the group of namenodes itself. Answer: `Group`.
-    Group(GroupRequest),
+    Group(GroupRequest) = 7,
     /// Whether and from when on chunks are moved from full datanodes to empty ones. Answer: `Done`.
-    SetBalance(Balance),
+    SetBalance(Balance) = 8,
     /// Whether and for how long what is removed is kept. Answer: `Done`.
-    SetTrash(Trash),
+    SetTrash(Trash) = 9,
     /// Takes a snapshot of the whole tree, when all clients have stored what they did before. A request that comes again is
     /// known by its `mark`, a number that was drawn for it. Answer: `SnapshotTaken`.
-    TakeSnapshot { name: Name, mark: u64 },
+    TakeSnapshot { name: Name, mark: u64 } = 10,
     /// Answer: `Done`.
-    RemoveSnapshot { name: Name },
+    RemoveSnapshot { name: Name } = 11,
     /// Answer: `Snapshots`.
-    Snapshots,
+    Snapshots = 12,
     /// How much room the namenode that is asked has for its log and state. Answer: `Disk`.
-    Disk,
+    Disk = 13,
     /// Who has a session. Answer: `Clients`.
-    Clients,
+    Clients = 14,
     /// Revokes the certificate with this ID, unless it belongs to a member of the namenode group. Answer: `Done`.
-    Revoke { client: NodeId },
+    Revoke { client: NodeId } = 15,
     /// Any namenode, leader or not, answers from what it knows. Answer: `StatusPage`.
-    StatusPage { from: StatusCursor },
+    StatusPage { from: StatusCursor } = 16,
     /// The extents of a file from the offset `from` on, and their replicas. Answer: `FileInfoPage`.
-    FileInfoPage { inode: InodeId, from: u64 },
+    FileInfoPage { inode: InodeId, from: u64 } = 17,
     /// Answered by any namenode with its own counters. Without `detail` it leaves out clients and directories. Answer:
     /// `Activity`.
-    Activity { detail: bool },
+    Activity { detail: bool } = 18,
     /// Answer: `Diagnose`.
-    Diagnose(DiagnoseRequest),
+    Diagnose(DiagnoseRequest) = 19,
     /// Answer: `Console`.
-    Console(ConsoleRequest),
+    Console(ConsoleRequest) = 20,
     /// Answer: `Settings`.
-    Settings,
+    Settings = 21,
     /// Changes a cluster setting. Answer: `Done`.
-    SetSetting { setting: Setting, value: u64 },
+    SetSetting { setting: Setting, value: u64 } = 22,
     /// Answer: `Keys`.
-    Keys(KeyRequest),
+    Keys(KeyRequest) = 23,
     /// Answer: `Backup`.
-    Backup(BackupRequest),
+    Backup(BackupRequest) = 24,
     /// Reports on a rolling upgrade, or finalizes it.
-    Upgrade(UpgradeRequest),
+    Upgrade(UpgradeRequest) = 25,
     /// Answer: `Stripes`.
-    Stripes(StripeRequest),
+    Stripes(StripeRequest) = 26,
     /// Changes or lists quotas and policies.
-    Policy(PolicyRequest),
+    Policy(PolicyRequest) = 27,
     /// Answer: `Placement`.
-    Placement(PlacementRequest),
+    Placement(PlacementRequest) = 28,
     /// Lists the mounts that have lost acknowledged changes, and with `acknowledge` ends the warning. Answer: `Losses`.
-    Losses { acknowledge: bool },
+    Losses { acknowledge: bool } = 29,
 }
 
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[tagged(retired(1, 3))]
+#[derive(Clone, Debug)]
 pub enum AdminReply {
-    Done,
-    /// The reply to a retired request. No namenode sends it.
-    Status(Box<Status>),
-    Fsck(FsckReport),
-    /// The reply to a retired request. No namenode sends it.
-    FileInfo(FileInfo),
-    DutyPlan(Box<DutyPlan>),
-    Group(GroupReply),
-    Disk(NamenodeDisk),
+    Done = 0,
+    Fsck(FsckReport) = 2,
+    DutyPlan(Box<DutyPlan>) = 4,
+    Group(GroupReply) = 5,
+    Disk(NamenodeDisk) = 6,
     /// The oldest sessions, at most `limits::CLIENTS_MAX`.
-    Clients(Vec<ClientStatus>),
+    Clients(Vec<ClientStatus>) = 7,
     /// So many clients had not said in time that they have stored everything, and so many files were synced all the time and
     /// could not be committed: of what was done last something may be missing.
     SnapshotTaken {
         late: u32,
-    },
-    Snapshots(Snapshots),
+    } = 8,
+    Snapshots(Snapshots) = 9,
     /// `next` is `None` on the last page.
     StatusPage {
         status: Box<Status>,
         next: Option<StatusCursor>,
-    },
+    } = 10,
     /// `next` is `None` on the last page. A chunk is on every page that has one of its extents.
     FileInfoPage {
         info: FileInfo,
         next: Option<u64>,
-    },
-    Activity(Box<Activity>),
-    Diagnose(DiagnoseReply),
-    Console(ConsoleReply),
+    } = 11,
+    Activity(Box<Activity>) = 12,
+    Diagnose(DiagnoseReply) = 13,
+    Console(ConsoleReply) = 14,
     /// Every cluster setting with its value.
-    Settings(Vec<(Setting, u64)>),
-    Keys(KeyReply),
-    Backup(BackupReply),
-    Upgrade(UpgradeStatus),
-    Stripes(StripeReply),
-    Governed(GovernedPage),
-    Placement(PlacementReply),
-    Losses(Vec<LostChanges>),
+    Settings(Vec<(Setting, u64)>) = 15,
+    Keys(KeyReply) = 16,
+    Backup(BackupReply) = 17,
+    Upgrade(UpgradeStatus) = 18,
+    Stripes(StripeReply) = 19,
+    Governed(GovernedPage) = 20,
+    Placement(PlacementReply) = 21,
+    Losses(Vec<LostChanges>) = 22,
 }
 
 /// The snapshots that there are.

@@ -3,7 +3,9 @@
 //!
 //! A *frame record* is `FrameHeader::to_bytes` (40 bytes) and then the frame's bytes.
 
-use serde::{Deserialize, Serialize};
+use std::cell::Cell;
+
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::capability::Capability;
 use crate::chunk::FrameHeader;
@@ -14,9 +16,14 @@ use crate::limits::{CHUNK_MAX, FRAME_MAX};
 use crate::msg::diagnose::{Probe, Protection};
 use crate::msg::meta::ReplicaAt;
 use crate::msg::stripes::StripeTicket;
+use crate::tags::{self, tagged};
+
+/// For a read of at most this many bytes, the client reuses a stream and the datanode a file descriptor.
+pub const SHORT_READ_MAX: u32 = 256 << 10;
 
 /// First message on a stream of the data plane.
-#[derive(Clone, PartialEq, Serialize, Deserialize, Debug)]
+#[tagged(retired(4))]
+#[derive(Clone, PartialEq, Debug)]
 pub enum DataRequest {
     /// Answer: `Result<ReadReply, WireError>`, then the frame records that overlap the range, in
     /// order, then the end of the stream. The reader verifies each frame's digest.
@@ -27,7 +34,20 @@ pub enum DataRequest {
         offset: u32,
         len: u32,
         capability: Capability,
-    },
+    } = 0,
+    /// Reads at most `limits::READ_RANGES_MAX` ranges. Answer, for each chunk in turn: `Result<ReadReply, WireError>`,
+    /// then for each range and each frame that overlaps it the frame's header and a `frame_slice::FrameSlice`. The
+    /// stream ends at the first chunk or range that the datanode cannot serve in full.
+    ReadRanges(Vec<ChunkRanges>) = 5,
+    /// As `Read`, but the datanode decodes the range from the other members of the chunk's stripe. The frames cover
+    /// exactly the range.
+    ReadDecoded { chunk: ChunkId, offset: u32, len: u32, capability: Capability, stripe: StripeTicket } = 6,
+    /// After a complete response, the stream stays open for another request.
+    KeepOpen {
+        /// A `Read` or a `ReadRanges`.
+        #[serde(deserialize_with = "enclosed_read")]
+        read: Box<DataRequest>,
+    } = [256, 0],
     /// Opens a chunk for appending, creating it where `offset` is 0. Then the client sends
     /// `AppendItem`s, and `AppendEvent`s come back. A chunk has at most one append stream in its life:
     /// after any failure the client seals and switches.
@@ -40,21 +60,19 @@ pub enum DataRequest {
         /// Of this node and those in `chain`, how many from here on sync when they are asked to. The others are late:
         /// they sync by themselves a little later.
         prompt: u8,
-    },
+    } = 1,
     /// Asks for the way to the node within its own machine. Answer: `Result<LocalDoor, WireError>`.
-    Local,
+    Local = 2,
+    /// Reply: the `boot` number of the process, as in its heartbeats.
+    Boot = [256, 1],
     /// An administrator's request to this node alone. Answer: `Result<ManageReply, WireError>`, then the end of the
     /// stream.
-    Manage(Manage),
-    /// Retired: datanodes answer `NotSupported`.
-    Bulk,
-    /// Reads at most `limits::READ_RANGES_MAX` ranges. Answer, for each chunk in turn: `Result<ReadReply, WireError>`,
-    /// then for each range and each frame that overlaps it the frame's header and a `frame_slice::FrameSlice`. The
-    /// stream ends at the first chunk or range that the datanode cannot serve in full.
-    ReadRanges(Vec<ChunkRanges>),
-    /// As `Read`, but the datanode decodes the range from the other members of the chunk's stripe. The frames cover
-    /// exactly the range.
-    ReadDecoded { chunk: ChunkId, offset: u32, len: u32, capability: Capability, stripe: StripeTicket },
+    Manage(Manage) = 3,
+}
+
+fn enclosed_read<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<DataRequest>, D::Error> {
+    thread_local!(static WITHIN: Cell<bool> = const { Cell::new(false) });
+    tags::read_unnested(&WITHIN, "requests", deserializer)
 }
 
 /// The ranges to read from one chunk.
@@ -89,16 +107,15 @@ pub struct LocalHello {
 }
 
 /// What a local connection is for.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[tagged(retired(2))]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LocalUse {
     /// Chunk files instead of bytes. The hello is not answered, `LocalOpen`s follow.
-    Files,
+    Files = 0,
     /// A stream of the data plane. Answer: `Result<(), WireError>`. From then on each direction is runs of bytes, a run
     /// behind its length in four little-endian bytes; a run of no bytes is the end of the stream. A `DataRequest` is
     /// first.
-    Stream,
-    /// Retired: datanodes answer `NotSupported`.
-    RingStream,
+    Stream = 1,
 }
 
 /// Each further message of `LocalUse::Files`. Answer: `Result<LocalChunk, WireError>`, one byte that carries the

@@ -10,6 +10,7 @@ use crate::attr::{Caller, Timestamp};
 use crate::identity::Role;
 use crate::ids::{InodeId, NodeId, SessionId};
 use crate::msg::rotation::{Generations, Progress, RootBundle, Updates};
+use crate::tags::tagged;
 
 /// The IDs of restricted keys. The ID alone says that a key has restrictions, so other keys cost no look-up, and a
 /// cluster that has no record of a restricted key refuses it.
@@ -124,53 +125,48 @@ pub struct Expiring {
     pub expires: Timestamp,
 }
 
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[tagged(retired(5))]
+#[derive(Clone, Debug)]
 pub enum KeyRequest {
     /// Records a new key. A recorded key never changes its scope. Answer: `Done`.
-    Register(KeyInfo),
+    Register(KeyInfo) = 0,
     /// The recorded keys with IDs from `from` on. Answer: `Page`.
-    List { from: NodeId },
+    List { from: NodeId } = 1,
     /// Answer: `Revoked`.
-    Revoked,
+    Revoked = 2,
     /// The scope of the sender's key. Answer: `Scope`.
-    Scope,
+    Scope = 3,
     /// Stores a certificate until its holder asks with `CheckIn`. Answer: `Done`.
-    Publish(Renewal),
-    /// Retired: namenodes answer `NotSupported`.
-    Refresh { expires: Option<Timestamp>, revoked_digest: u64 },
+    Publish(Renewal) = 4,
     /// Answered by any namenode, about itself and about the holders that have reported to it. Answer: `Expiring`.
-    Expiring,
+    Expiring = 6,
     /// Answer: `Addresses`.
-    Addresses,
+    Addresses = 7,
     /// Reports when the sender's stored certificate expires, and the authorities in its files. A datanode also gives the
     /// digest that came with its last revocation list. Answer: `Updates`.
-    CheckIn { expires: Option<Timestamp>, revoked_digest: u64, generations: Generations },
+    CheckIn { expires: Option<Timestamp>, revoked_digest: u64, generations: Generations } = 8,
     /// Stores the next roots until the holders ask with `CheckIn`. Answer: `Done`.
-    PublishRoots(RootBundle),
+    PublishRoots(RootBundle) = 9,
     /// What the datanodes and keys with IDs from `from` on have reported. Answer: `Progress`.
-    Progress { from: NodeId },
+    Progress { from: NodeId } = 10,
     /// Answered by any namenode about its own files. Answer: `Generations`.
-    Generations,
+    Generations = 11,
 }
 
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[tagged(retired(4))]
+#[derive(Clone, Debug)]
 pub enum KeyReply {
-    Done,
+    Done = 0,
     /// At most [`KEY_PAGE_MAX`] keys, by ID. A shorter page is the last one.
-    Page(Vec<KeyInfo>),
-    Revoked(Vec<NodeId>),
-    Scope(Scope),
-    /// The reply to a retired request. No namenode sends it.
-    Refreshed {
-        certificate: Option<String>,
-        revoked: Option<(Vec<NodeId>, u64)>,
-    },
-    Expiring(Vec<Expiring>),
+    Page(Vec<KeyInfo>) = 1,
+    Revoked(Vec<NodeId>) = 2,
+    Scope(Scope) = 3,
+    Expiring(Vec<Expiring>) = 5,
     /// The address from which the leader last heard each session, for at most `limits::CLIENTS_MAX` sessions.
-    Addresses(Vec<(SessionId, IpAddr)>),
-    Updates(Updates),
-    Progress(Progress),
-    Generations(NodeId, Generations),
+    Addresses(Vec<(SessionId, IpAddr)>) = 6,
+    Updates(Updates) = 7,
+    Progress(Progress) = 8,
+    Generations(NodeId, Generations) = 9,
 }
 
 #[cfg(test)]

@@ -23,7 +23,7 @@ use crate::msg::stripes::StripeTicket;
 use crate::msg::write_behind::{LossReport, SpaceReply, SpaceRequest};
 use crate::msg::{activity, admin, node};
 use crate::name::Name;
-use crate::tags;
+use crate::tags::{self, tagged};
 use crate::xattr::{XattrMode, XattrName, XattrValue};
 
 /// Everything that may arrive on the meta plane. Which roles may send which is decided per request.
@@ -152,32 +152,29 @@ pub enum MetaRequest {
     },
 }
 
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[tagged(retired(8))]
+#[derive(Clone, Debug)]
 pub enum MetaReply {
-    Done,
-    Session(SessionGrant),
-    Mutated(OpReply),
-    Answer(Answer),
-    Node(node::NodeReply),
-    Admin(Box<admin::AdminReply>),
+    Done = 0,
+    Session(SessionGrant) = 1,
+    Mutated(OpReply) = 2,
+    Answer(Answer) = 3,
+    Node(node::NodeReply) = 4,
+    Admin(Box<admin::AdminReply>) = 5,
     Watched {
         /// A refusal with `NotFound` may be remembered like any other answer.
         answer: Result<Answer, WireError>,
         /// For how long from the sending of the request on everything may be believed that was learned in
         /// this life of the stream and not revoked. 0: this answer must not be remembered.
         valid_ms: u32,
-    },
+    } = 6,
     /// As `Mutated`, of a session that watches inodes which this has changed: it hears of them only here.
     MutatedWatched {
         reply: OpReply,
         changed: Vec<InodeId>,
-    },
-    /// The reply to a retired request. No namenode sends it.
-    Watching {
-        life: u64,
-    },
+    } = 7,
     /// The lease is renewed, and the session must say what it has open: this leader is new.
-    Announce,
+    Announce = 9,
     /// As `MutatedWatched`, and what the names in the operation lead to and their directories are by now. Believed as
     /// an answer to `WatchedQuery` with this `valid_ms` is.
     MutatedTold {
@@ -185,21 +182,21 @@ pub enum MetaReply {
         changed: Vec<InodeId>,
         told: Vec<Told>,
         valid_ms: u32,
-    },
+    } = 10,
     /// `None` if the chunk is in no stripe with complete parity.
-    Stripe(Option<StripeTicket>),
+    Stripe(Option<StripeTicket>) = 11,
     /// As `Session`, in a cluster that has had a quota or a policy. The client asks for allowances before it buffers changes.
-    GovernedSession(SessionGrant),
+    GovernedSession(SessionGrant) = 12,
     /// As `Done` or `Announce` for a renewal, in a cluster whose terms may have changed since the session was opened.
     Renewed {
         announce: bool,
         governed: bool,
         default_replication: u8,
-    },
-    Space(SpaceReply),
+    } = 13,
+    Space(SpaceReply) = 14,
     /// How many of the mount's lost changes an administrator has acknowledged.
-    LossesAcknowledged(u64),
-    History(Box<HistoryReply>),
+    LossesAcknowledged(u64) = 15,
+    History(Box<HistoryReply>) = 16,
 }
 
 /// A name after a mutation.

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dfs_proto::extended::Extended;
 use dfs_proto::msg::data::DataRequest;
 use dfs_proto::msg::meta::{ChunkLocation, MetaReply, MetaRequest, ReplicaAt};
 use dfs_proto::msg::stripes::{MemberAt, StripeTicket};
@@ -231,7 +230,7 @@ impl Reader {
         let mut decoders = decoder_order(first_member, offset, decoders);
         decoders.sort_by_cached_key(|decoder| self.datanodes.health.is_suspect(decoder.node));
         let (capability, stripe) = (capability.clone(), stripe.clone());
-        let request = Extended::Released(DataRequest::ReadDecoded { chunk, offset, len, capability, stripe });
+        let request = DataRequest::ReadDecoded { chunk, offset, len, capability, stripe };
         let mut miss = Miss::Away("no other chunk of its stripe is readable".into());
         for decoder in decoders.into_iter().take(DECODERS_MAX) {
             let _reading = self.datanodes.health.reading(decoder.node);

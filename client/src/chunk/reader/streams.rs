@@ -6,8 +6,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use dfs_proto::msg::added_data::{AddedDataRequest, AnyDataRequest, SHORT_READ_MAX};
-use dfs_proto::msg::data::{DataRequest, ReadReply};
+use dfs_proto::msg::data::{DataRequest, ReadReply, SHORT_READ_MAX};
 use dfs_proto::{NodeId, WireError};
 use dfs_rpc::{Connection, RecvStream, RpcError, SendStream};
 use parking_lot::Mutex;
@@ -39,10 +38,7 @@ impl Streams {
         len: u32,
     ) -> Result<Stream, RpcError> {
         let stays_open = len <= SHORT_READ_MAX;
-        let request = match stays_open {
-            true => AnyDataRequest::Added(AddedDataRequest::KeepOpen(request)),
-            false => AnyDataRequest::Released(request),
-        };
+        let request = if stays_open { DataRequest::KeepOpen { read: Box::new(request) } } else { request };
         if stays_open && let Some(stream) = self.take(&connection) {
             match stream.ask(&request).await {
                 // The datanode may have ended the idle stream.
@@ -84,7 +80,7 @@ impl Stream {
         Ok(Stream { recv, send, connection, stays_open })
     }
 
-    pub async fn ask(mut self, request: &AnyDataRequest) -> Result<Stream, RpcError> {
+    pub async fn ask(mut self, request: &DataRequest) -> Result<Stream, RpcError> {
         self.send.send_request(request).await?;
         if !self.stays_open {
             self.send.finish();

@@ -351,13 +351,11 @@ fn admin(Scene { at, .. }: &Scene) -> Rows<AdminRequest> {
         temporary: false,
     };
     rows! { AdminRequest:
-        Never: Status,
         Any: StatusPage { from: Default::default() },
         Any: Disk,
         Any: Settings,
         Any: Activity { detail: false },
         Never: Activity { detail: true },
-        Never: FileInfo { inode },
         Reads: FileInfoPage { inode, from: 0 },
         Never: Initialize { cluster: ClusterId([0; 16]), members: Vec::new(), default_replication: 3, min_copies: 2 },
         Never: Fsck { root: directory },
@@ -398,7 +396,6 @@ fn admin(Scene { at, .. }: &Scene) -> Rows<AdminRequest> {
         }, AdminRequest::Console),
         Keys => wrap(rows! { KeyRequest:
             Any: Scope,
-            Never: Refresh { expires: None, revoked_digest: 0 },
             Any: Expiring,
             Never: Register(key),
             Never: List { from: NodeId(0) },
@@ -475,7 +472,8 @@ pub fn data(Scene { at, .. }: &Scene) -> Rows<DataRequest> {
         Never: Append { chunk, epoch, capability: capability(), chain: Vec::new(), prompt: 1 },
         // The datanode checks each request on the local socket again.
         Any: Local,
-        Never: Bulk,
+        Any: Boot,
+        Reads: KeepOpen { read: Box::new(DataRequest::Read { chunk, epoch, offset, len, capability: capability() }) },
         ;
         Manage => wrap(rows! { Manage:
             Never: AddVolume { path: path() },

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use dfs_client::ClusterConfig;
-use dfs_proto::msg::added::{AddedReply, AddedRequest, Call};
+use dfs_proto::msg::added::{AddedReply, AddedRequest};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::data::{
     AppendEvent, DataRequest, FRAME_HEADER_LEN, LocalChunk, LocalDoor, LocalOpen, LocalUse, Manage, ManageReply,
@@ -98,16 +98,17 @@ impl Peer {
             let (mut send, mut recv) = self.datanode(node.id, node.addr).await.open().await?;
             send.send_request(request).await?;
             Ok(match request {
-                DataRequest::Read { .. } | DataRequest::ReadRanges(_) | DataRequest::ReadDecoded { .. } => {
-                    recv.recv::<Result<ReadReply, _>>().await?.map(drop)
-                }
+                DataRequest::Read { .. }
+                | DataRequest::ReadRanges(_)
+                | DataRequest::ReadDecoded { .. }
+                | DataRequest::KeepOpen { .. } => recv.recv::<Result<ReadReply, _>>().await?.map(drop),
                 DataRequest::Append { .. } => match recv.recv::<AppendEvent>().await? {
                     AppendEvent::Failed { error, .. } => Err(error),
                     _ => Ok(()),
                 },
                 DataRequest::Local => recv.recv::<Result<LocalDoor, _>>().await?.map(drop),
                 DataRequest::Manage(_) => recv.recv::<Result<ManageReply, _>>().await?.map(drop),
-                DataRequest::Bulk => recv.recv::<Result<(), _>>().await?,
+                DataRequest::Boot => recv.recv::<Result<u64, _>>().await?.map(drop),
             })
         })
     }
