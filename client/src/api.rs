@@ -1,7 +1,6 @@
 //! The public methods of `Dfs` and `File`. They check their arguments and call the engine.
 
 pub mod activity;
-pub mod added;
 pub(crate) mod admin;
 pub mod announced;
 mod backup;
@@ -22,6 +21,7 @@ pub mod history;
 pub mod junctions;
 pub mod kernel_cache;
 pub mod keys;
+pub mod leader;
 pub mod leases;
 pub mod listing;
 mod locations;

@@ -3,10 +3,10 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use dfs_proto::msg::added::{AddedReply, AddedRequest, Call};
 use dfs_proto::msg::groups::{GROUPS_MAX, GroupId};
+use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::{ChunkId, ErrorKind, PeerIdentity, Role, WireError, codec, refusals};
-use dfs_rpc::{Pool, RpcError, Target, call};
+use dfs_rpc::{Pool, RpcError, Target, call_namenode};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -48,7 +48,7 @@ impl Approvals {
     }
 
     /// Sends `request` to the leader of the chunk's group, unless that has approved it recently.
-    pub async fn require(&self, pool: &Pool, chunk: ChunkId, request: AddedRequest) -> Result<(), WireError> {
+    pub async fn require(&self, pool: &Pool, chunk: ChunkId, request: MetaRequest) -> Result<(), WireError> {
         let encoded = codec::encode(&(chunk, &request));
         let hash = blake3::hash(&encoded.map_err(|error| WireError::new(ErrorKind::Malformed, error.to_string()))?);
         if self.cached.lock().get(&hash).is_some_and(|at| at.elapsed() < CACHE_TIME) {
@@ -84,9 +84,9 @@ impl Approvals {
 }
 
 /// `None` if no leader has decided.
-async fn ask(pool: &Pool, leader: Option<Target>, request: &AddedRequest) -> Option<Result<(), WireError>> {
+async fn ask(pool: &Pool, leader: Option<Target>, request: &MetaRequest) -> Option<Result<(), WireError>> {
     let connection = pool.get(&leader?).await.ok()?;
-    let reply = call::<_, AddedReply>(&connection, &request.framed(), CALL_DEADLINE).await;
+    let reply = call_namenode(&connection, request, CALL_DEADLINE).await;
     match reply {
         Ok(_) => Some(Ok(())),
         Err(RpcError::Refused(error)) => match error.kind {

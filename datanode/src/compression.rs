@@ -6,9 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dfs_proto::ChunkId;
-use dfs_proto::msg::added::{AddedReply, AddedRequest, Call};
 use dfs_proto::msg::compression::{CompressionReply, CompressionRequest};
-use dfs_rpc::{Connection, call};
+use dfs_rpc::{Connection, call_namenode};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
@@ -44,9 +43,9 @@ pub fn after_heartbeat(node: &Arc<Node>, leader: &Connection) {
     *reported = Some(Instant::now());
     let (node, leader) = (node.clone(), leader.clone());
     tokio::spawn(async move {
-        let request = AddedRequest::Compression(CompressionRequest::Report(node.store.saving()));
-        match call::<_, AddedReply>(&leader, &request.framed(), INTERVAL).await {
-            Ok(AddedReply::Compression(CompressionReply::After { seconds })) => {
+        let request = CompressionRequest::Report(node.store.saving());
+        match call_namenode(&leader, &request, INTERVAL).await {
+            Ok(CompressionReply::After { seconds }) => {
                 node.compression.after_s.store(seconds, Ordering::Relaxed);
             }
             answer => debug!(?answer, "the leader has not sent the setting compress-after"),

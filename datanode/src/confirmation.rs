@@ -4,11 +4,12 @@ use std::io;
 use std::path::Path;
 use std::time::Duration;
 
-use dfs_proto::msg::added::{AddedReply, AddedRequest, Call};
+use dfs_proto::msg::calls;
 use dfs_proto::msg::confirmation::ConfirmedKeys;
 use dfs_proto::msg::groups::GroupId;
+use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::{NodeId, WireError, codec};
-use dfs_rpc::{Connection, RpcError, Tls, call, node_keys};
+use dfs_rpc::{Connection, RpcError, Tls, call_namenode, node_keys};
 use parking_lot::RwLock;
 use tracing::warn;
 
@@ -50,11 +51,7 @@ pub async fn save_confirmed_keys(data_dir: &Path, keys: &ConfirmedKeys) -> io::R
 }
 
 async fn ask(leader: &Connection) -> Option<ConfirmedKeys> {
-    let request = AddedRequest::ConfirmedKeys;
-    match call::<_, AddedReply>(leader, &request.framed(), CALL_DEADLINE).await {
-        Ok(AddedReply::ConfirmedKeys(keys)) => Some(keys),
-        _ => None,
-    }
+    call_namenode(leader, &calls::ConfirmedKeys, CALL_DEADLINE).await.ok()
 }
 
 /// Sends the copy to a new leader of group 0, whose rows may come from a backup that is older than the last restore.
@@ -63,7 +60,7 @@ pub async fn report(node: &Node, leader: &Connection) -> Result<(), RpcError> {
     if keys == ConfirmedKeys::ALL {
         return Ok(());
     }
-    call::<_, AddedReply>(leader, &AddedRequest::KnownConfirmations(keys).framed(), CALL_DEADLINE).await.map(drop)
+    call_namenode(leader, &MetaRequest::KnownConfirmations(keys), CALL_DEADLINE).await.map(drop)
 }
 
 /// Replaces the copy with the leader's list. Returns whether the leader has responded.

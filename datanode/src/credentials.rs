@@ -5,14 +5,12 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use dfs_proto::msg::added::{AddedReply, AddedRequest, Call};
-use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::groups::GroupId;
-use dfs_proto::msg::meta::{MetaReply, MetaRequest};
+use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::{NodeId, Role, WireError, refusals};
 use dfs_rpc::pool::set_revoked;
 use dfs_rpc::tls::updates::{apply, check_in};
-use dfs_rpc::{Connection, Pool, RpcError, call, small_file};
+use dfs_rpc::{Connection, Pool, RpcError, call_namenode, small_file};
 use parking_lot::RwLock;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -83,7 +81,7 @@ pub async fn report_revocations(node: &Node, leader: &Connection) -> Result<(), 
     if ids.is_empty() {
         return Ok(());
     }
-    call::<_, AddedReply>(leader, &AddedRequest::KnownRevocations(ids).framed(), CALL_DEADLINE).await.map(drop)
+    call_namenode(leader, &MetaRequest::KnownRevocations(ids), CALL_DEADLINE).await.map(drop)
 }
 
 /// Asks the leader for news, unless the node has done so a moment ago.
@@ -97,11 +95,7 @@ pub async fn refresh(node: &Node, leader: &Connection) {
     }
     *refreshed = Some(Instant::now());
     let (tls, revoked_digest) = (node.pool.endpoint().tls(), node.revocations.digest.load(Ordering::Relaxed));
-    let ask = |request| async move {
-        let reply = call(leader, &MetaRequest::Admin(AdminRequest::Keys(request)), CALL_DEADLINE).await?;
-        let MetaReply::Admin(reply) = reply else { return Ok(None) };
-        Ok(if let AdminReply::Keys(reply) = *reply { Some(reply) } else { None })
-    };
+    let ask = |request| async move { call_namenode(leader, &request, CALL_DEADLINE).await };
     let updates = match check_in(tls, revoked_digest, ask).await {
         Ok(updates) => updates,
         Err(error) => return debug!(%error, "cannot refresh the credentials"),

@@ -14,14 +14,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::limits::SHARD_PAGE_MAX;
-use dfs_proto::msg::added::{AddedReply, AddedRequest, Call};
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::msg::node::{Heartbeat, HeartbeatReply, NodeReply, NodeRequest, Skew};
 use dfs_proto::{ErrorKind, Plane, Role};
 use dfs_rpc::memory::DeletionGuard;
 use dfs_rpc::tls::updates;
-use dfs_rpc::{Connection, Outage, OutageReport, RpcError, Target, call, node_keys};
+use dfs_rpc::{Connection, Outage, OutageReport, RpcError, Target, call, call_namenode, node_keys};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -212,17 +211,17 @@ impl Link {
         node.approvals.follow(self.group, self.target);
         self.classes.after_heartbeat(node, &connection, reply.term);
         for left in node.outcomes.of(self.group).take_records() {
-            let (leader, request) = (connection.clone(), AddedRequest::LeftRecords(left));
+            let (leader, request) = (connection.clone(), MetaRequest::LeftRecords(left));
             tokio::spawn(async move {
-                if let Err(error) = call::<_, AddedReply>(&leader, &request.framed(), CALL_DEADLINE).await {
+                if let Err(error) = call_namenode(&leader, &request, CALL_DEADLINE).await {
                     debug!(%error, "failed to send the records of a journal");
                 }
             });
         }
         if self.obeyed.is_multiple_of(group::BEATS) {
-            let (leader, request) = (connection.clone(), AddedRequest::FileSystems(node.store.file_systems()));
+            let (leader, request) = (connection.clone(), MetaRequest::FileSystems(node.store.file_systems()));
             tokio::spawn(async move {
-                if let Err(error) = call::<_, AddedReply>(&leader, &request.framed(), CALL_DEADLINE).await {
+                if let Err(error) = call_namenode(&leader, &request, CALL_DEADLINE).await {
                     debug!(%error, "failed to report the file systems of the volumes");
                 }
             });

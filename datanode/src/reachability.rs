@@ -6,13 +6,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_proto::msg::added::{AddedReply, AddedRequest, Call};
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::msg::reachability::{
     DOUBTS_MAX, PathReply, PathReport, PathRequest, PathResult, RELAYED_MAX, RESULTS_MAX,
 };
 use dfs_proto::{NodeId, Plane, Role};
-use dfs_rpc::{Connection, Endpoint, RpcError, Target, call, other_addresses};
+use dfs_rpc::{Connection, Endpoint, RpcError, Target, call_namenode, other_addresses};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -109,9 +108,9 @@ pub async fn exchange(node: &Arc<Node>, namenode: &Connection, deadline: Duratio
     if node.leaving.is_cancelled() {
         return Ok(());
     }
-    let request = AddedRequest::Paths(PathRequest::Report(Box::new(node.paths.state.lock().report(node))));
-    let reply = call(namenode, &request.framed(), deadline).await?;
-    let AddedReply::Paths(PathReply::Assigned { mut targets, next, other_addrs }) = reply else { return Ok(()) };
+    let request = PathRequest::Report(Box::new(node.paths.state.lock().report(node)));
+    let reply = call_namenode(namenode, &request, deadline).await?;
+    let PathReply::Assigned { mut targets, next, other_addrs } = reply else { return Ok(()) };
     // A connection within this machine passes no firewall.
     targets.retain(|target| !node.paths.endpoint.is_own(target.addr.ip()));
     let mut state = node.paths.state.lock();

@@ -109,7 +109,7 @@ pub struct Store {
     register: Mutex<Register>,
     labels: RwLock<Labels>,
     /// Of the cluster that the volumes were last checked against.
-    forming: Mutex<Option<dfs_proto::msg::added::Forming>>,
+    forming: Mutex<Option<dfs_proto::msg::node::Forming>>,
     rotation: Mutex<Rotation>,
     scanned: AtomicBool,
     /// Replicas found damaged since the start.

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::msg::{added, admin, data, group, meta, node, tokens};
+use crate::msg::{admin, calls, data, group, meta, node, tokens};
 use crate::note::NoteReader;
 use crate::{ChunkId, Noted, WireError, codec};
 
@@ -15,7 +15,7 @@ pub fn wire(input: &[u8]) {
         ($($type:ty),*) => { $(round_trip::<$type>(input);)* };
     }
     check!(meta::MetaRequest, meta::MetaReply, Result<meta::MetaReply, WireError>, meta::Op, meta::Query);
-    check!(added::AnyRequest, added::AddedReply, tokens::FromMount, tokens::ToMount);
+    check!(calls::ServiceReply, tokens::FromMount, tokens::ToMount);
     check!(crate::msg::watches::Invalidation, crate::msg::watches::PartialReply);
     check!(meta::OpReply, meta::Answer, meta::Revocation, node::NodeRequest, node::NodeReply);
     check!(admin::AdminRequest, admin::AdminReply, group::GroupRequest, group::GroupReply);

@@ -5,7 +5,7 @@
 
 use crate::WireError;
 use crate::codec::{CodecError, decode, encode};
-use crate::msg::added::{AddedReply, AnyRequest};
+use crate::msg::calls::ServiceReply;
 use crate::msg::data::DataRequest;
 use crate::msg::meta::{MetaReply, MetaRequest};
 use crate::release::{NewVariant, new_variant};
@@ -27,6 +27,6 @@ macro_rules! compile {
 }
 
 compile! {
-    sent: MetaRequest, &'static MetaRequest, AnyRequest, DataRequest;
-    received: Result<MetaReply, WireError>, Result<AddedReply, WireError>;
+    sent: MetaRequest, DataRequest;
+    received: Result<MetaReply, WireError>, Result<ServiceReply, WireError>;
 }

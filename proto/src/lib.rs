@@ -14,7 +14,6 @@ pub mod codec;
 pub mod content_hash;
 pub mod erasure;
 pub mod error;
-pub mod extended;
 pub mod frame_slice;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;

@@ -234,3 +234,6 @@ pub const LEASE_HOLDER_MAX: usize = 255;
 
 /// A write lease can be taken over this long after its last renewal. HDFS clients renew every 30 s.
 pub const WRITE_LEASE_MS: i64 = 60_000;
+
+/// The supplementary groups of a request's caller. A step of a sequence has at most `GROUPS_MAX`.
+pub const REQUEST_GROUPS_MAX: usize = 1024;

@@ -1,10 +1,10 @@
 //! The messages, by who speaks to whom. `proto/PROTOCOL.md` tells their order and their meaning.
 
 pub mod activity;
-pub mod added;
 pub mod admin;
 pub mod backup;
 pub mod blame;
+pub mod calls;
 pub mod clients;
 pub mod compression;
 pub mod confirmation;
@@ -30,6 +30,7 @@ pub mod pages;
 pub mod placement;
 pub mod policy;
 pub mod protection;
+pub mod qualifier;
 pub mod quotas;
 pub mod rates;
 pub mod reachability;

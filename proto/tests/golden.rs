@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use dfs_golden::Golden;
-use dfs_proto::msg::added::{Added, AddedReply, AddedRequest, Qualifier};
+use dfs_proto::msg::calls::ServiceReply;
+use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::msg::quotas::{QuotaReply, QuotaRequest};
 use dfs_proto::msg::{
     admin, backup, clients, compression, console, data, diagnose, gateway, group, groups, history, junctions, keys,
@@ -31,7 +32,7 @@ fn messages_keep_their_bytes() {
     add!(owners::OwnerRequest, owners::OwnerReply, owners::OwnerChange);
     add!(owners::Owner, owners::Subject);
     add!(protection::FileChange, junctions::TargetState);
-    add!(Added, AddedRequest, AddedReply, Qualifier);
+    add!(ServiceReply, Qualifier);
     add!(tokens::FromMount, tokens::ToMount, tokens::TokenMode);
     add!(meta::Revocation, meta::RevocationDone);
     add!(watches::Invalidation, watches::PartialReply);

@@ -5,8 +5,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use dfs_client::Dfs;
-use dfs_client::api::added::ask_leader;
-use dfs_proto::msg::added::{AddedReply, AddedRequest};
+use dfs_client::api::leader::ask_leader;
+use dfs_proto::msg::calls;
 use dfs_proto::msg::confirmation::ConfirmedKeys;
 use dfs_proto::msg::keys::{KeyInfo, Scope};
 use dfs_proto::{ClusterId, NodeId, Role};
@@ -77,10 +77,7 @@ pub fn cutoff_ms<'a>(nodes: impl IntoIterator<Item = &'a Stored>) -> u64 {
 
 /// The keys that the cluster accepts after a restore.
 pub async fn confirmed(dfs: &Dfs) -> Result<ConfirmedKeys> {
-    match ask_leader(dfs, AddedRequest::ConfirmedKeys).await? {
-        AddedReply::ConfirmedKeys(keys) => Ok(keys),
-        _ => Err(Failure::failed("the leader did not list the confirmed keys")),
-    }
+    Ok(ask_leader(dfs, calls::ConfirmedKeys).await?)
 }
 
 fn subdirectories(dir: &Path) -> impl Iterator<Item = (String, PathBuf)> + use<> {

@@ -1,10 +1,9 @@
 //! What commands need to know about junctions: their state, and the paths that users see.
 
-use dfs_client::api::added::ask_leader;
 use dfs_client::api::groups::{self, group_of};
 use dfs_client::api::junctions;
+use dfs_client::api::leader::ask_leader;
 use dfs_client::{Dfs, Options};
-use dfs_proto::msg::added::{AddedReply, AddedRequest};
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::junctions::{JunctionId, JunctionReply, JunctionRequest, Target, TargetState};
 use dfs_proto::msg::meta::DirEntry;
@@ -196,8 +195,8 @@ pub async fn unfinished_copies(dfs: &Dfs, group: GroupId) -> Result<Vec<(Entry, 
 async fn targets(group: &Dfs) -> Result<Vec<Target>> {
     let (mut all, mut position) = (Vec::new(), Some(JunctionId(0)));
     while let Some(from) = position {
-        match ask_leader(group, AddedRequest::Junctions(JunctionRequest::Targets { from })).await? {
-            AddedReply::Junctions(JunctionReply::Targets { list, next }) if next.is_none_or(|next| next > from) => {
+        match ask_leader(group, JunctionRequest::Targets { from }).await? {
+            JunctionReply::Targets { list, next } if next.is_none_or(|next| next > from) => {
                 all.extend(list);
                 position = next;
             }

@@ -9,7 +9,7 @@ use dfs_proto::msg::admin::{
 };
 use dfs_proto::msg::data::{DataRequest, Manage, ManageReply};
 use dfs_proto::msg::group::{GroupReply, GroupRequest, GroupStatus};
-use dfs_proto::msg::meta::{MetaReply, MetaRequest, ReplicaAt};
+use dfs_proto::msg::meta::{MetaRequest, ReplicaAt};
 use dfs_proto::msg::pages::StatusCursor;
 use dfs_proto::settings::Setting;
 use dfs_proto::{ErrorKind, InodeId, Name, NodeId};
@@ -122,24 +122,17 @@ impl Dfs {
 
     async fn status_page(&self, index: usize, from: StatusCursor) -> Result<(Status, Option<StatusCursor>)> {
         let group = &self.client.group;
-        let answer = group.ask(index, &MetaRequest::Admin(AdminRequest::StatusPage { from }), STATUS).await;
-        let MetaReply::Admin(reply) = answer? else { return Err(unexpected_answer("StatusPage")) };
-        expect_reply!(*reply, AdminReply::StatusPage { status, next } => (*status, next), "StatusPage")
+        let reply = group.ask(index, &AdminRequest::StatusPage { from }, STATUS).await?;
+        expect_reply!(reply, AdminReply::StatusPage { status, next } => (*status, next), "StatusPage")
     }
 
     /// Returns the disk space of each namenode that answers within 1 s.
     pub async fn namenode_disks(&self) -> Vec<NamenodeDisk> {
         let group = &self.client.group;
-        let request = MetaRequest::Admin(AdminRequest::Disk);
+        let request = AdminRequest::Disk;
         let known = (0..group.len()).filter(|index| !group.is_gone(*index));
         let answers = join_all(known.map(|index| group.ask(index, &request, DISK))).await;
-        let disk = |answer| match answer {
-            Ok(MetaReply::Admin(reply)) => match *reply {
-                AdminReply::Disk(disk) => Some(disk),
-                _ => None,
-            },
-            _ => None,
-        };
+        let disk = |answer| if let Ok(AdminReply::Disk(disk)) = answer { Some(disk) } else { None };
         answers.into_iter().filter_map(disk).collect()
     }
 
@@ -177,7 +170,7 @@ impl Dfs {
     /// `Unavailable` if no namenode answers within 5 s.
     pub async fn group_members(&self) -> Result<GroupStatus> {
         let group = &self.client.group;
-        let request = MetaRequest::Admin(AdminRequest::Group(GroupRequest::Show));
+        let request = GroupRequest::Show;
         let ask = |index| {
             let request = &request;
             async move { (index, group.ask(index, request, STATUS).await) }
@@ -189,8 +182,7 @@ impl Dfs {
             let mut answers: FuturesUnordered<_> = (0..known.len()).map(ask).collect();
             let mut grace = Deadline::NEVER;
             while let Ok(Some((index, answer))) = grace.bound("waiting for the leader", answers.next()).await {
-                let Ok(MetaReply::Admin(reply)) = answer else { continue };
-                let AdminReply::Group(GroupReply::Members(status)) = *reply else { continue };
+                let Ok(GroupReply::Members(status)) = answer else { continue };
                 group.learn(&status).await;
                 if status.leader == Some(status.from) {
                     drop(answers);
@@ -213,15 +205,12 @@ impl Dfs {
     /// Returns each namenode's own view of the group, leaving out those that do not answer within 1 s.
     pub async fn each_namenode(&self) -> Vec<GroupStatus> {
         let group = &self.client.group;
-        let request = MetaRequest::Admin(AdminRequest::Group(GroupRequest::Show));
+        let request = GroupRequest::Show;
         let ask = |index| {
             let request = &request;
             async move {
                 match group.ask(index, request, LEADER_GRACE).await {
-                    Ok(MetaReply::Admin(reply)) => match *reply {
-                        AdminReply::Group(GroupReply::Members(status)) => Some(status),
-                        _ => None,
-                    },
+                    Ok(GroupReply::Members(status)) => Some(status),
                     _ => None,
                 }
             }
@@ -235,15 +224,7 @@ impl Dfs {
     /// # Errors
     /// The leader's reason if it refuses the change.
     pub async fn change_group(&self, request: GroupRequest) -> Result<GroupReply> {
-        let request = MetaRequest::Admin(AdminRequest::Group(request));
-        let deadline = Deadline::after(THOROUGH);
-        match self.client.group.call(&request, CHANGE, deadline).await? {
-            MetaReply::Admin(reply) => match *reply {
-                AdminReply::Group(reply) => Ok(reply),
-                _ => Err(unexpected_answer("Group")),
-            },
-            _ => Err(unexpected_answer("Group")),
-        }
+        Ok(self.client.group.call(&request, CHANGE, Deadline::after(THOROUGH)).await?)
     }
 
     /// Checks `root` and everything below it in the same metadata group.
@@ -410,7 +391,6 @@ impl Dfs {
     }
 
     async fn admin_until(&self, request: AdminRequest, attempt: Duration, deadline: Deadline) -> Result<AdminReply> {
-        let reply = self.client.group.call(&MetaRequest::Admin(request), attempt, deadline).await?;
-        expect_reply!(reply, MetaReply::Admin(reply) => *reply, "an administrative request")
+        Ok(self.client.group.call(&request, attempt, deadline).await?)
     }
 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use dfs_meta::inspect::fsck::merge;
-use dfs_proto::msg::added::{AddedReply, AddedRequest};
 use dfs_proto::msg::admin::FsckReport;
+use dfs_proto::msg::calls;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -32,11 +32,11 @@ pub struct Check {
 impl Check {
     /// Runs at least one step, and further ones for `budget_ms`. Returns whether steps remain.
     pub async fn advance(&mut self, dfs: &Dfs, budget_ms: u32) -> Result<bool> {
-        match ask(dfs, AddedRequest::Check { from: self.done, budget_ms }).await? {
+        match ask(dfs, calls::Check { from: self.done, budget_ms }).await? {
             // This leader runs a version with other steps.
-            AddedReply::Checked { steps, .. } if self.done > 0 && steps != self.steps => *self = Check::default(),
-            AddedReply::Checked { report, next, steps } if next > self.done => {
-                merge(&mut self.report, *report);
+            (.., steps) if self.done > 0 && steps != self.steps => *self = Check::default(),
+            (report, next, steps) if next > self.done => {
+                merge(&mut self.report, report);
                 (self.done, self.steps) = (next, steps);
             }
             _ => return Err(unexpected_answer("Check")),
@@ -45,7 +45,7 @@ impl Check {
     }
 }
 
-async fn ask(dfs: &Dfs, request: AddedRequest) -> Result<AddedReply> {
+async fn ask(dfs: &Dfs, request: calls::Check) -> Result<(FsckReport, u32, u32)> {
     let mut attempts = 1;
     loop {
         let begun = Instant::now();

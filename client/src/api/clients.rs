@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_proto::msg::added::{AddedReply, AddedRequest};
 use dfs_proto::msg::clients::{ClientsReply, ClientsRequest, Eviction, LockList};
 use dfs_proto::{InodeId, SessionId};
 
@@ -20,16 +19,16 @@ const EVICT: Duration = Duration::from_secs(50);
 
 /// Lists the holders and waiters of one file, or of all.
 pub async fn locks(dfs: &Dfs, only: Option<InodeId>) -> Result<LockList> {
-    let request = AddedRequest::Clients(ClientsRequest::Locks { only });
+    let request = ClientsRequest::Locks { only };
     let reply = dfs.client.group.call(&request, LIST, dfs.client.deadline()).await?;
-    expect_reply!(reply, AddedReply::Clients(ClientsReply::Locks(list)) => list, "Locks")
+    expect_reply!(reply, ClientsReply::Locks(list) => list, "Locks")
 }
 
 /// Asks the client of a session to store its changes, and ends the session. It needs an administrator's key.
 pub async fn evict(dfs: &Dfs, session: SessionId) -> Result<Eviction> {
-    let request = AddedRequest::Clients(ClientsRequest::Evict { session });
+    let request = ClientsRequest::Evict { session };
     let reply = dfs.client.group.call(&request, EVICT, Deadline::after(2 * EVICT)).await?;
-    expect_reply!(reply, AddedReply::Clients(ClientsReply::Evicted(eviction)) => eviction, "Evict")
+    expect_reply!(reply, ClientsReply::Evicted(eviction) => eviction, "Evict")
 }
 
 /// Tells the client of a mount how to find the processes behind its locks.

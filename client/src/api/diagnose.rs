@@ -7,7 +7,6 @@ use dfs_proto::msg::activity::Activity;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::diagnose::{CHUNKS_MAX, DiagnoseReply, DiagnoseRequest, ExposedChunk, Forecast, INODES_MAX};
 use dfs_proto::msg::groups::GroupId;
-use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::{Caller, ChunkId, InodeId, NodeId};
 use futures::future::join_all;
 
@@ -24,13 +23,13 @@ const SCAN: Duration = Duration::from_secs(600);
 impl Dfs {
     /// The datanodes' reports from one namenode, without clients and directories. Fails after 1 s.
     pub async fn datanode_activity(&self) -> Result<Activity> {
-        let request = MetaRequest::Admin(AdminRequest::Activity { detail: false });
+        let request = AdminRequest::Activity { detail: false };
         activity(self.client.group.call(&request, ACTIVITY, Deadline::after(ACTIVITY)).await.map_err(Error::from))
     }
 
     /// The counters of each known namenode, or why it did not report them within 1 s.
     pub async fn activity(&self) -> Vec<(NodeId, Result<Activity>)> {
-        let (group, request) = (&self.client.group, &MetaRequest::Admin(AdminRequest::Activity { detail: true }));
+        let (group, request) = (&self.client.group, &AdminRequest::Activity { detail: true });
         let ask = |index| async move {
             (group.node(index), activity(group.ask(index, request, ACTIVITY).await.map_err(Error::from)))
         };
@@ -131,11 +130,6 @@ impl Dfs {
     }
 }
 
-fn activity(reply: Result<MetaReply>) -> Result<Activity> {
-    if let MetaReply::Admin(reply) = reply?
-        && let AdminReply::Activity(activity) = *reply
-    {
-        return Ok(*activity);
-    }
-    Err(unexpected_answer("Activity"))
+fn activity(reply: Result<AdminReply>) -> Result<Activity> {
+    expect_reply!(reply?, AdminReply::Activity(activity) => *activity, "Activity")
 }

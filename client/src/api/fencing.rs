@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::meta::{LockClaim, Op, OpReply};
+use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::{Caller, InodeId, SessionId};
 
 use crate::api::dfs::Dfs;

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use dfs_proto::msg::added::{AddedReply, AddedRequest};
 use dfs_proto::msg::groups::{Contact, GroupEntry, GroupId, GroupsReply, GroupsRequest};
 use dfs_proto::{ErrorKind, InodeId};
 
-use crate::api::added::ask_leader;
 use crate::api::dfs::Dfs;
+use crate::api::leader::ask_leader;
 use crate::config::{ClusterConfig, NodeAddr};
 use crate::deadline::Deadline;
 use crate::error::{Error, Result, unexpected_answer};
@@ -38,8 +37,8 @@ async fn listed(dfs: &Dfs, request: GroupsRequest) -> Result<Vec<ClusterConfig>>
         let namenodes = entry.namenodes.into_iter().map(address);
         ClusterConfig { namenodes: namenodes.collect(), mounts: Vec::new(), ..ClusterConfig::clone(&dfs.client.config) }
     };
-    match ask_leader(dfs, AddedRequest::Groups(request)).await? {
-        AddedReply::Groups(GroupsReply::List(groups)) if groups.iter().all(GroupEntry::is_valid) => {
+    match ask_leader(dfs, request).await? {
+        GroupsReply::List(groups) if groups.iter().all(GroupEntry::is_valid) => {
             if !groups.is_empty() {
                 Box::pin(crate::api::reachability::learn_addresses(dfs, None)).await;
             }
@@ -51,22 +50,22 @@ async fn listed(dfs: &Dfs, request: GroupsRequest) -> Result<Vec<ClusterConfig>>
 
 /// Joins a formed group to the cluster, or records its new addresses. `dfs` is an administrator's client of group 0.
 pub async fn add(dfs: &Dfs, group: &ClusterConfig) -> Result<()> {
-    let request = AddedRequest::Groups(GroupsRequest::Add(group.namenodes.iter().map(contact).collect()));
+    let request = GroupsRequest::Add(group.namenodes.iter().map(contact).collect());
     dfs.client.group.call(&request, ADD, dfs.client.deadline()).await?;
     Ok(())
 }
 
 /// Retires a group. `dfs` is an administrator's client of group 0.
 pub async fn remove(dfs: &Dfs, group: GroupId, accept_loss: bool) -> Result<()> {
-    let request = AddedRequest::Groups(GroupsRequest::Remove { group: group.index() as u8, accept_loss });
+    let request = GroupsRequest::Remove { group: group.index() as u8, accept_loss };
     dfs.client.group.call(&request, REMOVE, Deadline::after(REMOVE)).await?;
     Ok(())
 }
 
 /// The groups that have been removed. Their numbers are not used again.
 pub async fn removed(dfs: &Dfs) -> Result<Vec<GroupId>> {
-    match ask_leader(dfs, AddedRequest::Groups(GroupsRequest::Removed)).await? {
-        AddedReply::Groups(GroupsReply::Removed(numbers)) => {
+    match ask_leader(dfs, GroupsRequest::Removed).await? {
+        GroupsReply::Removed(numbers) => {
             if !numbers.is_empty() {
                 dfs.note_groups();
             }
@@ -78,9 +77,9 @@ pub async fn removed(dfs: &Dfs) -> Result<Vec<GroupId>> {
 
 /// A restricted key gets no answer.
 pub(super) async fn may_have_leases(dfs: &Dfs, holder: &str) -> Result<bool> {
-    match ask_leader(dfs, AddedRequest::Groups(GroupsRequest::HasLeases(holder.into()))).await {
+    match ask_leader(dfs, GroupsRequest::HasLeases(holder.into())).await {
         Err(error) if error.kind.retryable() => Err(error),
-        answer => Ok(!matches!(answer, Ok(AddedReply::Groups(GroupsReply::HasLeases(false))))),
+        answer => Ok(!matches!(answer, Ok(GroupsReply::HasLeases(false)))),
     }
 }
 

@@ -8,7 +8,6 @@ mod sources;
 
 use std::time::Duration;
 
-use dfs_proto::msg::added::{AddedReply, AddedRequest};
 use dfs_proto::msg::backup::BackupManifest;
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::history::listed_directory;
@@ -195,8 +194,7 @@ async fn ask(dfs: &Dfs, request: JunctionRequest) -> Result<JunctionReply> {
         _ => (ATTEMPT, dfs.client.deadline()),
     };
     dfs.client.send_queued().await?;
-    let reply = dfs.client.group.call(&AddedRequest::Junctions(request), attempt, deadline).await?;
-    expect_reply!(reply, AddedReply::Junctions(reply) => reply, "a request about junctions")
+    Ok(dfs.client.group.call(&request, attempt, deadline).await?)
 }
 
 fn not_a_junction() -> Error {

@@ -3,15 +3,12 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::keys::{Expiring, KEY_PAGE_MAX, KeyInfo, KeyReply, KeyRequest, Renewal, Scope, expires_soon};
-use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::{Caller, InodeId, NodeId, SessionId};
 use futures::future::join_all;
 
 use crate::api::dfs::Dfs;
 use crate::clock::now;
-use crate::cluster::key::key_reply;
 use crate::error::{Result, expect_reply, unexpected_answer};
 
 /// A namenode that does not answer by then is left out.
@@ -79,12 +76,12 @@ impl Dfs {
     pub async fn expiring_certificates(&self) -> Vec<Expiring> {
         let (group, key) = (&self.client.group, &self.client.key);
         key.refresh_if_due().await;
-        let request = MetaRequest::Admin(AdminRequest::Keys(KeyRequest::Expiring));
+        let request = KeyRequest::Expiring;
         let known = (0..group.len()).filter(|index| !group.is_gone(*index));
         let me = key.tls.identity();
         let mut all = Vec::new();
         for answer in join_all(known.map(|index| group.ask(index, &request, EXPIRING))).await {
-            if let Some(KeyReply::Expiring(found)) = answer.ok().and_then(key_reply) {
+            if let Ok(KeyReply::Expiring(found)) = answer {
                 all.extend(found.into_iter().filter(|found| found.id != me.id));
             }
         }

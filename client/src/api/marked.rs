@@ -1,7 +1,7 @@
 //! Directories that are created together with an extended attribute, and removed only without one.
 
-use dfs_proto::msg::added::{MARKED_DIRECTORIES_MAX, Qualifier};
 use dfs_proto::msg::meta::{NewNode, Op, OpReply};
+use dfs_proto::msg::qualifier::{MARKED_DIRECTORIES_MAX, Qualifier};
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, XattrName, XattrValue};
 
 use crate::api::dfs::Dfs;

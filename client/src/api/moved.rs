@@ -4,7 +4,6 @@ mod former;
 
 use std::time::Duration;
 
-use dfs_proto::msg::added::{AddedReply, AddedRequest};
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::migration::{EXAMINED_MAX, MigrationReply, MigrationRequest, MovedDirectory};
 use dfs_proto::refusals::Reason;
@@ -64,8 +63,5 @@ pub async fn find_copies(dfs: &Dfs, directories: &[InodeId]) -> Result<Vec<Moved
 
 /// Sends a request about a move to the leader of group 0.
 pub async fn ask(dfs: &Dfs, request: MigrationRequest) -> Result<MigrationReply> {
-    match Box::pin(dfs.client.group.call(&AddedRequest::Migration(request), ATTEMPT, dfs.client.deadline())).await? {
-        AddedReply::Migration(reply) => Ok(reply),
-        _ => Err(unexpected_answer("a request about a move")),
-    }
+    Ok(Box::pin(dfs.client.group.call(&request, ATTEMPT, dfs.client.deadline())).await?)
 }

@@ -1,9 +1,9 @@
 //! Operations on names and attributes, addressed by inode.
 
-use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::blame::on_behalf;
 use dfs_proto::msg::history::listed_directory;
 use dfs_proto::msg::meta::{Answer, DirPage, NewNode, Op, OpReply, Query, RenameMode, StatFs};
+use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::{Attr, Caller, InodeId, Name, SetAttr, XattrKinds, XattrMode, XattrName, XattrValue};
 
 use crate::api::crossing::Silence;

@@ -1,10 +1,10 @@
 //! Changes that other clients see all at once: publishing a finished file, conditional removal and concatenation.
 
 use dfs_proto::limits::{CONCAT_SOURCES_MAX, XATTR_OVERHEAD, XATTRS_MAX};
-use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::gateway::{Condition, FilePermissions, NewFile};
 use dfs_proto::msg::meta::{Op, OpReply};
 use dfs_proto::msg::protection::LockedCopy;
+use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name, XattrName, XattrValue};
 
 use crate::api::dfs::Dfs;

@@ -2,12 +2,11 @@
 
 use std::sync::atomic::Ordering;
 
-use dfs_proto::msg::added::{AddedReply, AddedRequest};
 use dfs_proto::msg::rates::{LimitChange, Limits, RateReply, RateRequest, UserActivity};
 
-use crate::api::added::ask_leader;
 use crate::api::dfs::Dfs;
 use crate::api::file::File;
+use crate::api::leader::ask_leader;
 pub use crate::cluster::limiter::{FrontEnd, Wait, Work};
 use crate::error::{Result, expect_reply};
 
@@ -33,12 +32,12 @@ pub fn charge_to(file: &File, uid: u32) {
 
 /// Applies the change, if there is one, and returns all limits.
 pub async fn limits(dfs: &Dfs, change: Option<LimitChange>) -> Result<Limits> {
-    let reply = ask_leader(dfs, AddedRequest::Rates(change.map_or(RateRequest::List, RateRequest::Change))).await?;
-    expect_reply!(reply, AddedReply::Rates(RateReply::Limits(limits)) => limits, "a request for the rate limits")
+    let reply = ask_leader(dfs, change.map_or(RateRequest::List, RateRequest::Change)).await?;
+    expect_reply!(reply, RateReply::Limits(limits) => limits, "a request for the rate limits")
 }
 
 /// The work of each user and key under the present leader.
 pub async fn users(dfs: &Dfs) -> Result<Vec<UserActivity>> {
-    let reply = ask_leader(dfs, AddedRequest::Rates(RateRequest::Users)).await?;
-    expect_reply!(reply, AddedReply::Rates(RateReply::Users(users)) => users, "a request for the active users")
+    let reply = ask_leader(dfs, RateRequest::Users).await?;
+    expect_reply!(reply, RateReply::Users(users) => users, "a request for the active users")
 }

@@ -1,8 +1,8 @@
 //! Requests that go to one metadata group as they are, for the crates that restore, mirror and clone trees.
 
-use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::history::{HistoryReply, HistoryRequest};
 use dfs_proto::msg::meta::Op;
+use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::msg::quotas::{QuotaReply, QuotaRequest};
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name, Role};
 

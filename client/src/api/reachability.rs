@@ -1,25 +1,24 @@
 //! What the leader knows about the network paths to the nodes.
 
 use dfs_proto::NodeId;
-use dfs_proto::msg::added::{AddedReply, AddedRequest};
 use dfs_proto::msg::reachability::{PathProblem, PathReply, PathRequest};
 use dfs_rpc::other_addresses;
 
-use crate::api::added::ask_leader;
 use crate::api::dfs::Dfs;
+use crate::api::leader::ask_leader;
 use crate::error::{Result, expect_reply};
 
 /// The running datanodes that some nodes or clients cannot reach.
 pub async fn problems(dfs: &Dfs) -> Result<Vec<PathProblem>> {
-    let reply = ask_leader(dfs, AddedRequest::Paths(PathRequest::Problems)).await?;
-    expect_reply!(reply, AddedReply::Paths(PathReply::Problems(problems)) => problems, "Problems")
+    let reply = ask_leader(dfs, PathRequest::Problems).await?;
+    expect_reply!(reply, PathReply::Problems(problems) => problems, "Problems")
 }
 
 /// Makes this process also try the other addresses of a datanode, or else of all namenodes. Returns whether the leader
 /// has named any.
 pub async fn learn_addresses(dfs: &Dfs, datanode: Option<NodeId>) -> bool {
-    let reply = ask_leader(dfs, AddedRequest::Paths(PathRequest::Addresses(datanode))).await;
-    let Ok(AddedReply::Paths(PathReply::Addresses(listed))) = reply else { return false };
+    let reply = ask_leader(dfs, PathRequest::Addresses(datanode)).await;
+    let Ok(PathReply::Addresses(listed)) = reply else { return false };
     let has_any = listed.iter().any(|(_, addrs)| !addrs.is_empty());
     listed.into_iter().for_each(|(node, addrs)| other_addresses::learn(dfs.client.config.cluster, node, addrs));
     has_any

@@ -4,14 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dfs_proto::NodeId;
-use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::keys::{KeyReply, KeyRequest};
-use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::msg::rotation::{PROGRESS_PAGE_MAX, Reported, RootBundle};
 use futures::future::join_all;
 
 use crate::api::dfs::Dfs;
-use crate::cluster::key::key_reply;
 use crate::error::{Result, unexpected_answer};
 
 /// A namenode that does not answer by then is left out.
@@ -54,10 +51,10 @@ async fn progress_in_group(dfs: &Dfs) -> Result<(BTreeMap<NodeId, Reported>, boo
             break;
         }
     }
-    let (group, request) = (&dfs.client.group, MetaRequest::Admin(AdminRequest::Keys(KeyRequest::Generations)));
+    let (group, request) = (&dfs.client.group, KeyRequest::Generations);
     let known = (0..group.len()).filter(|index| !group.is_gone(*index));
     for answer in join_all(known.map(|index| group.ask(index, &request, PATIENCE))).await {
-        if let Some(KeyReply::Generations(node, generations)) = answer.ok().and_then(key_reply) {
+        if let Ok(KeyReply::Generations(node, generations)) = answer {
             all.insert(node, Reported { generations, is_running: true });
         }
     }

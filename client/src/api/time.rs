@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use dfs_proto::Timestamp;
-use dfs_proto::msg::added::{AddedReply, AddedRequest};
+use dfs_proto::msg::calls;
 
-use crate::api::added::ask_leader;
 use crate::api::dfs::Dfs;
-use crate::error::{Result, expect_reply};
+use crate::api::leader::ask_leader;
+use crate::error::Result;
 
 /// Clocks that differ by no more than this agree, as they do for the leader.
 pub const TOLERANCE: Duration = Duration::from_secs(30);
@@ -24,8 +24,8 @@ pub struct ClusterTime {
 impl ClusterTime {
     /// Asks the leader.
     pub async fn read(dfs: &Dfs) -> Result<ClusterTime> {
-        let reply = ask_leader(dfs, AddedRequest::Time).await?;
-        expect_reply!(reply, AddedReply::Time { now, agreed } => ClusterTime { now, agreed }, "Time")
+        let (now, agreed) = ask_leader(dfs, calls::Time).await?;
+        Ok(ClusterTime { now, agreed })
     }
 
     /// How far the cluster time is ahead of the clocks, if it is. It then runs slower, and stands still during downtime.

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use dfs_proto::ErrorKind;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
-use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::msg::upgrade::{Process, ProcessKind, UpgradeRequest, UpgradeStatus};
 use dfs_proto::release::Release;
 use dfs_proto::version::{PREVIOUS_STATE_VERSION, STATE_VERSION};
@@ -28,7 +27,7 @@ impl Dfs {
     /// # Errors
     /// `Unavailable` or `Timeout` if no namenode responds within 3 s.
     pub async fn upgrade_status(&self) -> Result<Option<UpgradeStatus>> {
-        let (group, request) = (&self.client.group, &MetaRequest::Admin(AdminRequest::Upgrade(UpgradeRequest::Status)));
+        let (group, request) = (&self.client.group, &AdminRequest::Upgrade(UpgradeRequest::Status));
         let known = (0..group.len()).filter(|index| !group.is_gone(*index));
         let ask = |index| async move {
             let reply = group.ask(index, request, STATUS).await?;
@@ -39,15 +38,12 @@ impl Dfs {
         let mut best = Err(Error::new(ErrorKind::Unavailable, "no namenode is known"));
         while let Some((index, answer)) = answers.next().await {
             match answer {
-                Ok(Some(MetaReply::Admin(reply))) => match *reply {
-                    AdminReply::Upgrade(status) if status.leading => {
-                        drop(answers);
-                        group.leader_answered(index).await;
-                        return Ok(Some(status));
-                    }
-                    AdminReply::Upgrade(status) => best = Ok(Some(status)),
-                    _ => return Err(unexpected_answer("Upgrade")),
-                },
+                Ok(Some(AdminReply::Upgrade(status))) if status.leading => {
+                    drop(answers);
+                    group.leader_answered(index).await;
+                    return Ok(Some(status));
+                }
+                Ok(Some(AdminReply::Upgrade(status))) => best = Ok(Some(status)),
                 Ok(Some(_)) => return Err(unexpected_answer("Upgrade")),
                 Ok(None) => best = Ok(best.unwrap_or_default()),
                 Err(error) if error.kind() == ErrorKind::NotSupported => best = Ok(best.unwrap_or_default()),

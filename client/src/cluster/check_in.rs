@@ -6,10 +6,8 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::group::GroupStatus;
 use dfs_proto::msg::keys::{EXPIRY_WARNING_S, KeyRequest};
-use dfs_proto::msg::meta::MetaRequest;
 use dfs_rpc::tls::updates::{apply, check_in, reload};
 use tokio::sync::{Mutex, OnceCell};
 use tokio_util::sync::CancellationToken;
@@ -17,7 +15,6 @@ use tracing::{debug, warn};
 
 use crate::boxed::Boxed;
 use crate::clock::now;
-use crate::cluster::key::key_reply;
 use crate::cluster::leader::{ATTEMPT, Group};
 use crate::config::NodeAddr;
 use crate::config::remembered::Remembered;
@@ -114,9 +111,7 @@ impl Group {
 
     /// Reports its certificate and roots to the leader, installs newer ones if there are any, and learns the revoked nodes.
     pub async fn refresh_certificate(&self, leader: usize) {
-        let ask = |request| async move {
-            self.attempt(leader, &MetaRequest::Admin(AdminRequest::Keys(request)), PATIENCE).await.map(key_reply)
-        };
+        let ask = |request| async move { self.attempt(leader, &request, PATIENCE).await };
         // The second report tells the leader whether the client could save them.
         for _ in 0..2 {
             let updates = match check_in(self.tls(), 0, ask).await {
@@ -145,7 +140,7 @@ async fn check_in_periodically(group: Weak<Group>) {
         let Some(group) = group.upgrade() else { return };
         if !group.learn_within(group.leader(), ATTEMPT).await {
             // An idle client has no other request that would find a new leader. Only a leader serves this one.
-            let request = MetaRequest::Admin(AdminRequest::Keys(KeyRequest::Scope));
+            let request = KeyRequest::Scope;
             if group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await.is_err() {
                 // The client may have missed a rotation of the authority.
                 reload(group.tls()).await;

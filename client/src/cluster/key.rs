@@ -3,10 +3,8 @@
 use std::borrow::Cow;
 use std::sync::{Arc, OnceLock};
 
-use dfs_proto::msg::added::{AddedReply, AddedRequest, map_caller};
-use dfs_proto::msg::admin::{AdminReply, AdminRequest};
-use dfs_proto::msg::keys::{KeyReply, KeyRequest, Scope, Users, is_restricted};
-use dfs_proto::msg::meta::{MetaReply, MetaRequest};
+use dfs_proto::msg::calls;
+use dfs_proto::msg::keys::{KeyReply, KeyRequest, Scope, Users, is_restricted, map_caller};
 use dfs_proto::{Caller, NodeId};
 use dfs_rpc::Tls;
 use parking_lot::RwLock;
@@ -69,11 +67,8 @@ impl Key {
 
     /// The supplementary groups that the cluster has recorded with a key.
     pub async fn fetch_groups(&self, key: NodeId, deadline: Deadline) -> Result<Option<Vec<u32>>> {
-        let request = AddedRequest::KeyGroups { key };
-        match self.group.call(&request, ATTEMPT, deadline).await? {
-            AddedReply::KeyGroups(groups) => Ok(groups),
-            _ => Err(unexpected_answer("KeyGroups")),
-        }
+        let request = calls::KeyGroups { key };
+        Ok(self.group.call(&request, ATTEMPT, deadline).await?)
     }
 
     /// The caller as the namenode sees it. Local decisions must use it, or the namenode would refuse their results.
@@ -94,15 +89,6 @@ impl Key {
     }
 
     pub async fn ask(&self, request: KeyRequest, deadline: Deadline) -> Result<KeyReply> {
-        let reply = self.group.call(&MetaRequest::Admin(AdminRequest::Keys(request)), ATTEMPT, deadline).await?;
-        key_reply(reply).ok_or_else(|| unexpected_answer("a request about keys"))
-    }
-}
-
-pub(crate) fn key_reply(reply: MetaReply) -> Option<KeyReply> {
-    let MetaReply::Admin(reply) = reply else { return None };
-    match *reply {
-        AdminReply::Keys(reply) => Some(reply),
-        _ => None,
+        Ok(self.group.call(&request, ATTEMPT, deadline).await?)
     }
 }

@@ -4,15 +4,16 @@
 //! request to the other namenodes, which name the leader or serve it. This is safe because a mutation takes effect only
 //! once. The first call that finds a new leader redirects all waiting calls.
 
+use std::borrow::Borrow;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dfs_proto::limits::NAMENODES_MAX;
-use dfs_proto::msg::added::Call;
-use dfs_proto::msg::admin::{AdminReply, AdminRequest};
+use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::backup::BackupRequest;
+use dfs_proto::msg::calls::Call;
 use dfs_proto::msg::group::{GroupReply, GroupRequest, GroupStatus};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::msg::stripes::StripeRequest;
@@ -20,6 +21,7 @@ use dfs_proto::release::Release;
 use dfs_proto::{ErrorKind, NodeId, Plane, Role};
 use dfs_rpc::{Connection, Network, Pool, RpcError, Target, Tls};
 use parking_lot::{Mutex, RwLock};
+use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::debug;
@@ -242,10 +244,7 @@ impl Group {
     /// As `learn_from`. Returns whether that namenode answered as the leader.
     pub(super) fn learn_within(&self, index: usize, within: Duration) -> Boxed<'_, bool> {
         Box::pin(async move {
-            let request = MetaRequest::Admin(AdminRequest::Group(GroupRequest::Show));
-            if let Ok(MetaReply::Admin(reply)) = self.attempt(index, &request, within).await
-                && let AdminReply::Group(GroupReply::Members(status)) = *reply
-            {
+            if let Ok(GroupReply::Members(status)) = self.attempt(index, &GroupRequest::Show, within).await {
                 self.learn(&status).await;
                 return status.leader == Some(status.from);
             }
@@ -268,43 +267,44 @@ impl Group {
         attempt: Duration,
         deadline: Deadline,
     ) -> Result<C::Reply, CallError> {
-        Ok(self.call_noting(request, attempt, deadline).await?.reply)
+        let answered = self.call_noting(request.request().borrow(), attempt, deadline).await?;
+        dfs_rpc::unpack::<C>(answered.reply).map_err(|error| CallError { error: error.into(), unknown: false })
     }
 
     /// As `call`, and says whether the request may have been carried out by an earlier attempt. Its future is large,
     /// and better in a box: otherwise it is a part of every operation that may come to ask, of those too that are
     /// answered here. What it seldom needs is in boxes of its own, as it is copied for each request.
     #[inline(never)]
-    pub fn call_noting<'a, C: Call>(
+    pub fn call_noting<'a, W: DeserializeOwned + Send + Sync + 'static>(
         &'a self,
-        request: &'a C,
+        request: &'a MetaRequest,
         attempt: Duration,
         deadline: Deadline,
-    ) -> Boxed<'a, Result<Answered<C::Reply>, CallError>> {
+    ) -> Boxed<'a, Result<Answered<W>, CallError>> {
         Box::pin(async move {
             let mut route = Route::new(self.len(), *self.leader.borrow());
             let mut unknown = false;
             let mut reason = None;
             // The leader fails a scan that makes no progress, and the connection ends if the leader dies. So the
             // deadline limits only the search for a leader that runs the scan.
-            let is_scan = request.is_scan()
-                || matches!(
-                    request.released(),
-                    Some(MetaRequest::Admin(
+            let is_scan = matches!(
+                request,
+                MetaRequest::Check { .. }
+                    | MetaRequest::Admin(
                         AdminRequest::Fsck { .. }
                             | AdminRequest::ChangeDuty { .. }
                             | AdminRequest::Backup(BackupRequest::List)
                             | AdminRequest::Stripes(StripeRequest::AcceptLoss { .. })
-                    ))
-                );
-            let is_long = is_scan || matches!(request.released(), Some(MetaRequest::Admin(AdminRequest::Diagnose(_))));
+                    )
+            );
+            let is_long = is_scan || matches!(request, MetaRequest::Admin(AdminRequest::Diagnose(_)));
             loop {
                 let (at, sent) = (route.at(), Instant::now());
                 let scanning = is_long.then(|| self.at(at).scans.clone());
                 let within = if is_scan { Duration::MAX } else { deadline.cap(attempt) };
                 let found = tokio::select! {
                     biased;
-                    answer = self.ask(at, request, within) => Found::Answer(at, answer),
+                    answer = self.exchange_noting(at, request, within) => Found::Answer(at, answer),
                     found = self.look_round(at, request, deadline) => {
                         // The attempt that is given up may yet be carried out.
                         unknown = true;
@@ -359,17 +359,27 @@ impl Group {
 
     /// Returns when somebody other than the namenode at `at`, which is being asked, serves the request or
     /// is known to lead. Waits for ever if that does not happen: the attempt has its own deadline.
-    async fn look_round<C: Call>(&self, at: usize, request: &C, deadline: Deadline) -> Found<C::Reply> {
+    async fn look_round<W: DeserializeOwned + Send + Sync + 'static>(
+        &self,
+        at: usize,
+        request: &MetaRequest,
+        deadline: Deadline,
+    ) -> Found<W> {
         tokio::select! {
             found = self.ask_others(at, request, deadline) => found,
             leader = self.other_leader(at) => Found::Leader(leader),
         }
     }
 
-    async fn ask_others<C: Call>(&self, at: usize, request: &C, deadline: Deadline) -> Found<C::Reply> {
+    async fn ask_others<W: DeserializeOwned + Send + Sync + 'static>(
+        &self,
+        at: usize,
+        request: &MetaRequest,
+        deadline: Deadline,
+    ) -> Found<W> {
         // Who waits for a lock hears nothing for a while, and that is no sign of anything.
-        let awaited = match request.released() {
-            Some(MetaRequest::AwaitLock { wait_ms, .. }) => Duration::from_millis(*wait_ms),
+        let awaited = match request {
+            MetaRequest::AwaitLock { wait_ms, .. } => Duration::from_millis(*wait_ms),
             _ => Duration::ZERO,
         };
         let (dialled, mut address_checked) = (self.at(at).target(), false);
@@ -378,7 +388,7 @@ impl Group {
             let count = self.len();
             for index in (1..count).map(|step| (at + step) % count).filter(|index| !self.is_gone(*index)) {
                 // Its silence would say little in so short a time, and is not remembered.
-                let answer = self.attempt(index, request, deadline.cap(LOOK)).await;
+                let answer = self.exchange(index, request, deadline.cap(LOOK)).await;
                 if let Err(error) = &answer {
                     match Turn::after(error, |id| self.index_of(id)) {
                         Some(Turn::Leader(named)) if named != at => return Found::Leader(named),
@@ -441,8 +451,18 @@ impl Group {
 
     /// Asks one namenode once, leader or not.
     pub async fn ask<C: Call>(&self, index: usize, request: &C, within: Duration) -> Result<C::Reply, RpcError> {
+        dfs_rpc::unpack::<C>(self.exchange_noting(index, request.request().borrow(), within).await?)
+    }
+
+    /// As `exchange`, and records whether the namenode has answered.
+    async fn exchange_noting<W: DeserializeOwned + Send + Sync + 'static>(
+        &self,
+        index: usize,
+        request: &MetaRequest,
+        within: Duration,
+    ) -> Result<W, RpcError> {
         let sent = Instant::now();
-        let answer = self.attempt(index, request, within).await;
+        let answer = self.exchange(index, request, within).await;
         match &answer {
             Err(RpcError::Timeout(_) | RpcError::Unreachable { .. } | RpcError::Closed(_)) => self.silent(index, sent),
             _ => {
@@ -461,29 +481,40 @@ impl Group {
         Ok(connection.unwrap_or(Err(RpcError::Timeout(within.as_millis())))?.release())
     }
 
+    /// As `ask`, but the client does not remember a namenode's silence.
+    pub(super) async fn attempt<C: Call>(
+        &self,
+        index: usize,
+        request: &C,
+        within: Duration,
+    ) -> Result<C::Reply, RpcError> {
+        dfs_rpc::unpack::<C>(self.exchange(index, request.request().borrow(), within).await?)
+    }
+
+    /// Sends one request and receives its reply. It is compiled once for each `Call::Wire`, not for each `Call`.
     #[inline(never)]
-    pub(super) fn attempt<'a, C: Call>(
+    fn exchange<'a, W: DeserializeOwned + Send + Sync + 'static>(
         &'a self,
         index: usize,
-        request: &'a C,
+        request: &'a MetaRequest,
         within: Duration,
-    ) -> Boxed<'a, Result<C::Reply, RpcError>> {
-        let exchange = self.exchange(index, request, within);
+    ) -> Boxed<'a, Result<W, RpcError>> {
+        let exchange = self.exchange_unverified(index, request, within);
         if self.survey.is_done() { exchange } else { Box::pin(self.with_survey(index, exchange)) }
     }
 
-    /// As `attempt`, but the answer may come from a removed namenode.
+    /// As `exchange`, but the answer may come from a removed namenode.
     #[inline(never)]
-    pub(super) fn exchange<'a, C: Call>(
+    pub(super) fn exchange_unverified<'a, W: DeserializeOwned + Send + Sync + 'static>(
         &'a self,
         index: usize,
-        request: &'a C,
+        request: &'a MetaRequest,
         within: Duration,
-    ) -> Boxed<'a, Result<C::Reply, RpcError>> {
+    ) -> Boxed<'a, Result<W, RpcError>> {
         Box::pin(async move {
             tokio::time::timeout(within, async {
                 let connection = self.connect(index).await?;
-                dfs_rpc::ask(&connection, &request.framed()).await
+                dfs_rpc::ask(&connection, request).await
             })
             .await
             .unwrap_or(Err(RpcError::Timeout(within.as_millis())))

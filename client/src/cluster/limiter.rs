@@ -5,7 +5,6 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use dfs_proto::msg::activity::Load;
-use dfs_proto::msg::added::{AddedReply, AddedRequest};
 use dfs_proto::msg::rates::{Limits, RateReply, RateRequest, Resource, USERS_MAX, reservation_max};
 use dfs_proto::{ErrorKind, NodeId};
 use parking_lot::Mutex;
@@ -244,8 +243,8 @@ impl Limiter {
         let group =
             self.group.upgrade().filter(|_| self.state.lock().retry_at.is_none_or(|at| at <= Instant::now()))?;
         let is_report = matches!(request, RateRequest::Report(_));
-        match group.call(&AddedRequest::Rates(request), PERIOD, Deadline::after(PERIOD)).await {
-            Ok(AddedReply::Rates(reply)) => return Some(reply),
+        match group.call(&request, PERIOD, Deadline::after(PERIOD)).await {
+            Ok(reply) => return Some(reply),
             // No call waits for the next report, and it may bring a new limit.
             Err(failed) if is_report && failed.error.kind == ErrorKind::Timeout => return None,
             other => debug!(error = ?other.err().map(|failed| failed.error), "a request about rate limits failed"),

@@ -264,9 +264,8 @@ impl Sessions {
         if !session.may_have_new_settings.swap(false, Ordering::Relaxed) {
             return false;
         }
-        let reply = self.group.call(&MetaRequest::Admin(AdminRequest::Settings), ATTEMPT, deadline).await;
-        let Ok(MetaReply::Admin(reply)) = reply else { return false };
-        let AdminReply::Settings(settings) = *reply else { return false };
+        let reply = self.group.call(&AdminRequest::Settings, ATTEMPT, deadline).await;
+        let Ok(AdminReply::Settings(settings)) = reply else { return false };
         let value = settings.iter().find(|(setting, _)| *setting == Setting::MinCopies);
         let value = value.and_then(|(_, value)| u8::try_from(*value).ok());
         value.is_some_and(|value| session.min_copies.swap(value, Ordering::Relaxed) < value)

@@ -132,7 +132,7 @@ impl Group {
                 let dialled = tokio::time::timeout(ATTEMPT, self.connect(index)).await.ok()?;
                 dialled.ok()?;
                 connected.fetch_add(1, Ordering::Relaxed);
-                let answer = self.exchange(index, request, ATTEMPT).await;
+                let answer = self.exchange_unverified::<MetaReply>(index, request, ATTEMPT).await;
                 connected.fetch_sub(1, Ordering::Relaxed);
                 Some((self.node(index), answer))
             };

@@ -3,8 +3,8 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use dfs_proto::msg::added::{Qualified, Qualifier};
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Op, OpReply, Query};
+use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::{Caller, ErrorKind, RequestId, SessionId};
 use dfs_rpc::endpoint::data_client;
 use dfs_rpc::pool::close_unused;
@@ -338,13 +338,11 @@ impl Client {
         let (mut unknown_since, mut timed_out) = (None, None::<Error>);
         loop {
             let within = deadline.cap(ACKNOWLEDGE);
-            let qualified = qualifier
-                .map(|qualifier| Box::new(Qualified { qualifier: qualifier.clone(), request: request.clone() }));
-            let call = match qualified.as_deref() {
-                Some(qualified) => self.group.call_noting(qualified, ATTEMPT, Deadline::after(within)),
-                None => self.group.call_noting(&request, ATTEMPT, Deadline::after(within)),
-            };
-            let failed = match call.await {
+            let qualified = qualifier.map(|qualifier| {
+                Box::new(MetaRequest::Qualified { qualifier: qualifier.clone(), request: Box::new(request.clone()) })
+            });
+            let sent = qualified.as_deref().unwrap_or(&request);
+            let failed = match self.group.call_noting(sent, ATTEMPT, Deadline::after(within)).await {
                 Ok(answered) => {
                     return Ok(Answered { repeated: answered.repeated || unknown_since.is_some(), ..answered });
                 }

@@ -3,7 +3,6 @@
 
 use std::sync::{Arc, OnceLock};
 
-use dfs_proto::msg::added::AddedRequest;
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::history::HistoryRequest;
 use dfs_proto::msg::meta::MetaRequest;
@@ -67,7 +66,7 @@ impl Client {
         let deadline = Deadline::after(deadline.cap(2 * ATTEMPT));
         let mut reply = self.group.call(&request, ATTEMPT, deadline).await.map(drop);
         if let Some(&root) = self.declaration.1.get().filter(|_| reply.is_ok()) {
-            let request = AddedRequest::Migration(MigrationRequest::DeclareRoot { session, root });
+            let request = MigrationRequest::DeclareRoot { session, root };
             reply = Box::pin(self.group.call(&request, ATTEMPT, deadline)).await.map(drop);
         }
         if let Some(mount) = self.declaration.0.lock().as_mut().filter(|mount| mount.is_writable == is_writable) {

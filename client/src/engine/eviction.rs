@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::SessionId;
-use dfs_proto::msg::added::AddedRequest;
 use dfs_proto::msg::clients::ClientsRequest;
 use tracing::{debug, warn};
 
@@ -48,6 +47,6 @@ async fn leave(client: &Arc<Client>, session: SessionId) -> Result<()> {
 }
 
 async fn tell(client: &Client, request: ClientsRequest) -> Result<()> {
-    client.group.call(&AddedRequest::Clients(request), ATTEMPT, Deadline::after(ATTEMPT)).await?;
+    client.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await?;
     Ok(())
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dfs_proto::msg::added::{AddedReply, AddedRequest};
+use dfs_proto::msg::calls;
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::{Answer, Op, Query};
 use dfs_proto::msg::owners::{ByteLimit, Owner, OwnerAllowance, OwnerReply, OwnerReport, OwnerRequest, Ownership};
@@ -302,10 +302,9 @@ impl Client {
         let attempt = if may_wait { 3 * ATTEMPT } else { ATTEMPT };
         loop {
             let session = self.session(deadline).await?.id();
-            let request = AddedRequest::Quota { session, caller: caller.clone(), request: request.clone() };
+            let request = calls::Quota { session, caller: caller.clone(), request: request.clone() };
             match self.group.call(&request, attempt, deadline).await {
-                Ok(AddedReply::Quota(reply)) => return Ok(reply),
-                Ok(_) => return Err(unexpected_answer("Quota")),
+                Ok(reply) => return Ok(reply),
                 Err(failed) if failed.error.kind == ErrorKind::SessionExpired => self.session_expired(session),
                 Err(failed) => return Err(failed.error),
             }

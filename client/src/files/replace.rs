@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::gateway::{Condition, FilePermissions};
 use dfs_proto::msg::meta::{Op, OpReply, RenameMode};
+use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::xattr::ACCESS_ACL;
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, SetAttr, XattrKinds, XattrName, XattrValue};
 

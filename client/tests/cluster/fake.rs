@@ -14,17 +14,17 @@ use dfs_meta::machine::command::{Body, Command, HolderChange, Reply};
 use dfs_meta::state::extents::ExtentSet;
 use dfs_meta::state::rows::{self, ChunkRow};
 use dfs_meta::{MemoryView, apply};
-use dfs_proto::extended::Extended;
 use dfs_proto::frame_slice::FrameSlice;
 use dfs_proto::limits::FRAME_MAX;
-use dfs_proto::msg::added::{Added, AddedReply, AddedRequest, AnyRequest, Qualifier};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, Liveness};
 use dfs_proto::msg::backup::{BackupReply, BackupRequest};
+use dfs_proto::msg::calls::ServiceReply;
 use dfs_proto::msg::data::{AppendEvent, DataRequest, FRAME_HEADER_LEN, LocalDoor, ReadReply, append_item};
 use dfs_proto::msg::meta::{
     Answer, MetaReply, MetaRequest, Op, OpenedFile, Query, RenameMode, Revocation, RevocationDone,
 };
 use dfs_proto::msg::migration::{MigrationReply, MigrationRequest};
+use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::msg::watches::{Coverage, Invalidation, PartialReply};
 use dfs_proto::msg::write_behind::SpaceReply;
 use dfs_proto::note::NoteReader;
@@ -193,45 +193,42 @@ impl Handler for Seat {
     async fn handle(&self, connection: &Connection, mut send: SendStream, mut recv: RecvStream) {
         let peer = connection.peer();
         let mut opener = None;
-        let request = match recv.recv::<AnyRequest>().await {
-            Ok(Extended::Released(request)) => request,
-            // These two pass the same checks as the requests that they extend.
-            Ok(Extended::Added(Added::Request(AddedRequest::WatchStream { session }))) => {
-                MetaRequest::Watch { session }
-            }
-            Ok(Extended::Added(Added::PartialQuery(query))) => query.0,
-            Ok(Extended::Added(Added::Request(AddedRequest::LookupAndOpen {
-                session,
-                life,
-                caller,
-                parent,
-                name,
-            }))) => {
+        let Ok(request) = recv.recv::<MetaRequest>().await else { return };
+        let request = match request {
+            MetaRequest::PartialQuery { request } => *request,
+            MetaRequest::LookupAndOpen { session, life, caller, parent, name } => {
                 opener = Some((session, caller.clone()));
                 MetaRequest::WatchedQuery { session, caller, query: Query::Lookup { parent, name }, life }
             }
-            Ok(Extended::Added(Added::Request(AddedRequest::Migration(MigrationRequest::FindCopy(_))))) => {
-                return drop(send.send(&Ok::<_, WireError>(AddedReply::Migration(MigrationReply::Copy(None)))).await);
+            MetaRequest::Migration(MigrationRequest::FindCopy(_)) => {
+                return drop(send.send(&Ok::<_, WireError>(ServiceReply::Migration(MigrationReply::Copy(None)))).await);
             }
-            Ok(Extended::Added(Added::Request(
-                AddedRequest::Clients(_)
-                | AddedRequest::Migration(_)
-                | AddedRequest::Paths(_)
-                | AddedRequest::Rates { .. },
-            ))) => {
+            MetaRequest::Clients(_) | MetaRequest::Migration(_) | MetaRequest::Paths(_) | MetaRequest::Rates { .. } => {
                 let refusal = WireError::new(ErrorKind::NotSupported, "the fake namenode does not serve this request");
                 return drop(send.send(&Err::<MetaReply, _>(refusal)).await);
             }
             // The fake namenode keeps nothing after an expiry, so the inode gets a new number and the locks are lost.
-            Ok(Extended::Added(Added::Qualified(qualified))) => match qualified.qualifier {
-                Qualifier::Numbered { .. } => qualified.request,
+            MetaRequest::Qualified { qualifier, request } => match qualifier {
+                Qualifier::Numbered { .. } => *request,
                 Qualifier::Reclaim { .. } => {
                     let refusal = WireError::new(ErrorKind::NoLocks, "the fake namenode keeps no expired locks");
                     return drop(send.send(&Err::<MetaReply, _>(refusal)).await);
                 }
                 _ => return,
             },
-            _ => return,
+            MetaRequest::MountState(_)
+            | MetaRequest::SettleMount { .. }
+            | MetaRequest::UnsettledMounts
+            | MetaRequest::TokenStream { .. }
+            | MetaRequest::ClaimTokens { .. }
+            | MetaRequest::AnnounceSize { .. }
+            | MetaRequest::Quota { .. }
+            | MetaRequest::Protection { .. }
+            | MetaRequest::KeyGroups { .. }
+            | MetaRequest::Groups(_)
+            | MetaRequest::Junctions(_)
+            | MetaRequest::Time => return,
+            other => other,
         };
         let group = self.namenode.group.lock().clone();
         if group.silent == Some(self.id) {
@@ -284,7 +281,7 @@ impl Handler for Seat {
             let _ = diverted.send((peer, request));
             return diverted.closed().await;
         }
-        let watches = matches!(request, MetaRequest::Watch { .. });
+        let watches = matches!(request, MetaRequest::WatchStream { .. });
         let recalls = watches.then(|| self.namenode.recalls.lock().take()).flatten();
         if let Some(recalls) = recalls {
             // Until the client goes.
@@ -298,7 +295,7 @@ impl Handler for Seat {
                     return drop(send.send(&Ok::<_, WireError>(lookup)).await);
                 };
                 let opened = self.namenode.open_found(peer, session, &caller, &lookup.reply);
-                drop(send.send(&Ok::<_, WireError>(AddedReply::LookedUp { lookup: Box::new(lookup), opened })).await)
+                drop(send.send(&Ok::<_, WireError>(ServiceReply::LookedUp { lookup: Box::new(lookup), opened })).await)
             }
             Ok(Some(reply)) => drop(send.send(&Ok::<_, WireError>(reply)).await),
             Ok(None) => send.reset(),
@@ -313,7 +310,7 @@ async fn recall(
     send: &mut SendStream,
     recv: &mut RecvStream,
 ) -> Result<(), RpcError> {
-    send.send(&Ok::<_, WireError>(AddedReply::Watching { life: 1 })).await?;
+    send.send(&Ok::<_, WireError>(ServiceReply::Watching { life: 1 })).await?;
     let mut number = 0;
     while let Some(directory) = recalls.recv().await {
         number += 1;
@@ -642,7 +639,7 @@ impl Namenode {
             MetaRequest::Query { session, caller, query } => {
                 MetaReply::Answer(self.answer_query(peer, session, &caller, query)?)
             }
-            MetaRequest::Watch { .. } => {
+            MetaRequest::WatchStream { .. } => {
                 return Err(WireError::new(ErrorKind::Unavailable, "nobody is told of changes here"));
             }
             MetaRequest::Admin(AdminRequest::Backup(BackupRequest::SafeMode)) => {

@@ -38,7 +38,7 @@ mod transfer;
 
 use std::sync::atomic::AtomicU64;
 
-use dfs_proto::msg::added::Tracking;
+use dfs_proto::msg::qualifier::Tracking;
 use dfs_proto::{Caller, ErrorKind, InodeId, SnapshotId, XattrMode, XattrName, XattrValue};
 
 pub use self::chains::is_in_target;

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use dfs_proto::msg::added::{AddedReply, AddedRequest, Call};
+use dfs_proto::msg::calls;
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::{ErrorKind, WireError};
-use dfs_rpc::{Connection, RpcError, call};
+use dfs_rpc::{Connection, RpcError, call_namenode};
 use tokio::time::Instant;
 use tracing::error;
 
@@ -33,9 +33,8 @@ impl Check {
         if self.passed.as_ref().is_some_and(|(checked, due)| checked.is_same(connection) && now < *due) {
             return Ok(true);
         }
-        let cluster = match call(connection, &AddedRequest::Forming.framed(), CALL_DEADLINE).await {
-            Ok(AddedReply::Forming(forming)) => forming,
-            Ok(other) => return Err(RpcError::Malformed(format!("unexpected reply about the cluster: {other:?}"))),
+        let cluster = match call_namenode(connection, &calls::Forming, CALL_DEADLINE).await {
+            Ok(forming) => forming,
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(false),
             Err(error) => return Err(error),
         };

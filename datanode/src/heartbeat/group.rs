@@ -9,11 +9,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dfs_proto::limits::NAMENODES_MAX;
-use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::group::{GroupReply, GroupRequest, GroupStatus};
 use dfs_proto::msg::groups::GroupId;
-use dfs_proto::msg::meta::{MetaReply, MetaRequest};
-use dfs_rpc::{Connection, call, small_file};
+use dfs_rpc::{Connection, call_namenode, small_file};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -76,9 +74,8 @@ fn after(known: &[NamenodeAddr], status: &GroupStatus) -> Option<Vec<NamenodeAdd
 
 /// Asks a namenode who the namenodes are.
 pub async fn ask(node: &Node, connection: &Connection) {
-    let request = MetaRequest::Admin(AdminRequest::Group(GroupRequest::Show));
-    let Ok(MetaReply::Admin(reply)) = call(connection, &request, super::CALL_DEADLINE).await else { return };
-    let AdminReply::Group(GroupReply::Members(status)) = *reply else { return };
+    let reply = call_namenode(connection, &GroupRequest::Show, super::CALL_DEADLINE).await;
+    let Ok(GroupReply::Members(status)) = reply else { return };
     update(node, GroupId::of_namenode(connection.peer().id), |known| after(known, &status)).await;
 }
 

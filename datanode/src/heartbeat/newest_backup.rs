@@ -3,9 +3,10 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dfs_proto::msg::added::{AddedReply, AddedRequest, Call, KnownBackup};
+use dfs_proto::msg::backup::KnownBackup;
+use dfs_proto::msg::calls;
 use dfs_proto::msg::groups::GroupId;
-use dfs_rpc::{Connection, RpcError, call};
+use dfs_rpc::{Connection, RpcError, call_namenode};
 use tokio::time::Instant;
 use tracing::warn;
 
@@ -20,7 +21,7 @@ const RECORD_EVERY: Duration = Duration::from_secs(30);
 pub async fn exchange(node: &Node, group: GroupId, leader: &Connection) -> Result<(), RpcError> {
     let newest = &node.newest_backups[group.index()];
     let known = newest.known.lock().clone();
-    let AddedReply::NewestBackup { backup, in_safe_mode } = report(leader, known.clone()).await? else { return Ok(()) };
+    let (backup, in_safe_mode) = report(leader, known.clone()).await?;
     if in_safe_mode {
         let number = node.store.blocking(move |store| store.backup_number(group)).await.unwrap_or(0);
         if number > known.map_or(0, |known| known.number) {
@@ -39,8 +40,8 @@ pub async fn exchange(node: &Node, group: GroupId, leader: &Connection) -> Resul
     Ok(())
 }
 
-async fn report(leader: &Connection, backup: Option<KnownBackup>) -> Result<AddedReply, RpcError> {
-    call(leader, &AddedRequest::NewestBackup(backup).framed(), CALL_DEADLINE).await
+async fn report(leader: &Connection, known: Option<KnownBackup>) -> Result<(Option<KnownBackup>, bool), RpcError> {
+    call_namenode(leader, &calls::NewestBackup { known }, CALL_DEADLINE).await
 }
 
 pub struct NewestBackup {

@@ -1,9 +1,8 @@
 //! Frees the space of removed metadata groups. `namenode/consistency/groups.md`, section 18.11.
 
 use dfs_proto::limits::DIGEST_SHARDS;
-use dfs_proto::msg::added::{AddedReply, AddedRequest, Call};
 use dfs_proto::msg::groups::{GroupId, GroupsReply, GroupsRequest};
-use dfs_rpc::{Connection, call};
+use dfs_rpc::{Connection, call_namenode};
 
 use super::{CALL_DEADLINE, sharing};
 use crate::node::Node;
@@ -15,8 +14,8 @@ pub async fn clear(node: &Node, leader: &Connection) -> anyhow::Result<()> {
     if !node.sharing.has_several_groups() && !has_foreign_replicas() {
         return Ok(());
     }
-    let reply = call(leader, &AddedRequest::Groups(GroupsRequest::Removed).framed(), CALL_DEADLINE).await?;
-    let AddedReply::Groups(GroupsReply::Removed(numbers)) = reply else { return Ok(()) };
+    let reply = call_namenode(leader, &GroupsRequest::Removed, CALL_DEADLINE).await?;
+    let GroupsReply::Removed(numbers) = reply else { return Ok(()) };
     for group in GroupId::all().skip(1).filter(|group| numbers.contains(&(group.index() as u8))) {
         sharing::forget(node, group).await?;
         let has_sealed = node.store.digests_of(Some(group)).iter().any(|digest| *digest != 0);

@@ -7,9 +7,8 @@ use std::time::Duration;
 
 use dfs_proto::Timestamp;
 use dfs_proto::limits::NAMENODES_MAX;
-use dfs_proto::msg::added::{AddedReply, AddedRequest, Call};
 use dfs_proto::msg::groups::{GROUPS_MAX, GroupEntry, GroupId, GroupsReply, GroupsRequest};
-use dfs_rpc::{Connection, RpcError, call};
+use dfs_rpc::{Connection, RpcError, call_namenode};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -63,12 +62,12 @@ impl Sharing {
         self.groups.lock().iter().find(|entry| entry.group() == group).map(|entry| entry.formed)
     }
 
-    fn request_to(&self, group: GroupId) -> AddedRequest {
+    fn request_to(&self, group: GroupId) -> GroupsRequest {
         let mut promises = *self.promises.lock();
         promises[group.index()] = None;
         let current = promises.into_iter().flatten().filter(|(_, at)| at.elapsed() < PROMISE_KEPT);
         let promised_bytes = current.fold(0u64, |sum, (bytes, _)| sum.saturating_add(bytes));
-        AddedRequest::Groups(GroupsRequest::Share { groups: self.groups.lock().clone(), promised_bytes })
+        GroupsRequest::Share { groups: self.groups.lock().clone(), promised_bytes }
     }
 }
 
@@ -87,8 +86,8 @@ fn merged(mut known: Vec<GroupEntry>, listed: Vec<GroupEntry>) -> Vec<GroupEntry
 pub async fn exchange(node: &Node, connection: &Connection) -> Result<(), RpcError> {
     let group = GroupId::of_namenode(connection.peer().id);
     let request = node.sharing.request_to(group);
-    let reply = call(connection, &request.framed(), CALL_DEADLINE).await?;
-    let AddedReply::Groups(GroupsReply::Shared { groups, promised_bytes }) = reply else { return Ok(()) };
+    let reply = call_namenode(connection, &request, CALL_DEADLINE).await?;
+    let GroupsReply::Shared { groups, promised_bytes } = reply else { return Ok(()) };
     node.sharing.promises.lock()[group.index()] = Some((promised_bytes, Instant::now()));
     if group.is_first()
         && let Err(error) = learn(node, groups).await

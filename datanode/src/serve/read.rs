@@ -8,10 +8,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use dfs_proto::limits::{CHUNK_MAX, FRAME_MAX, READ_RANGES_MAX};
 use dfs_proto::msg::activity::Load;
-use dfs_proto::msg::added::AddedRequest;
 use dfs_proto::msg::data::SHORT_READ_MAX;
 use dfs_proto::msg::data::{ChunkRanges, DataRequest, ReadReply};
 use dfs_proto::msg::keys::is_restricted;
+use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::{Access, Capability, ChunkId, Epoch, ErrorKind, Role, WireError};
 use dfs_rpc::trace::{self, TraceId};
 use dfs_rpc::{Connection, SendStream, framed};
@@ -141,7 +141,7 @@ async fn serve_chunk(
         let (peer, chunk) = (connection.peer(), request.chunk);
         admit(node, &peer, &request.capability, chunk, Access::Range { offset: start, len: end - start }).await?;
         if peer.role == Role::Datanode {
-            Box::pin(node.approvals.require(&node.pool, chunk, AddedRequest::MayRead { reader: peer.id, chunk }))
+            Box::pin(node.approvals.require(&node.pool, chunk, MetaRequest::MayRead { reader: peer.id, chunk }))
                 .await?;
         } else {
             node.clients.note_request();

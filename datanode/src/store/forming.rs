@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use dfs_proto::Timestamp;
-use dfs_proto::msg::added::Forming;
+use dfs_proto::msg::node::Forming;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 

@@ -9,12 +9,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use dfs_proto::extended::Extended;
-use dfs_proto::msg::added::{Added, AddedReply, AddedRequest, AnyRequest, Forming};
+use dfs_proto::msg::calls::ServiceReply;
 use dfs_proto::msg::confirmation::ConfirmedKeys;
 use dfs_proto::msg::data::{AppendEvent, DataRequest, FRAME_HEADER_LEN, Manage, ManageReply, ReadReply, append_item};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest, ReplicaAt};
-use dfs_proto::msg::node::{Heartbeat, HeartbeatReply, NodeReply, NodeRequest, Order, Outcome, ReplicaReport};
+use dfs_proto::msg::node::{Forming, Heartbeat, HeartbeatReply, NodeReply, NodeRequest, Order, Outcome, ReplicaReport};
 use dfs_proto::release::Release;
 use dfs_proto::{
     Access, Capability, CapabilityKey, ChunkId, ClusterId, Epoch, ErrorKind, FrameHeader, NodeId, PeerIdentity, Plane,
@@ -521,15 +520,21 @@ impl Handler for Silent {
 impl Handler for Namenode {
     async fn handle(&self, connection: &Connection, mut send: SendStream, mut recv: RecvStream) {
         let peer = connection.peer();
-        let request = match recv.recv::<AnyRequest>().await {
-            Ok(Extended::Released(MetaRequest::Node(request))) => request,
-            Ok(Extended::Added(Added::Request(request))) => {
-                let Some(reply) = self.answer_added(request) else { return send.reset() };
+        let request = match recv.recv::<MetaRequest>().await {
+            Ok(MetaRequest::Node(request)) => request,
+            Ok(request @ (MetaRequest::MayRead { .. } | MetaRequest::KnownConfirmations(_))) => {
+                if let MetaRequest::KnownConfirmations(keys) = request {
+                    self.heard.lock().known_confirmations = Some(keys);
+                }
+                let _ = send.send(&Ok::<_, WireError>(MetaReply::Done)).await;
+                return send.finish();
+            }
+            Ok(request) => {
+                let Some(reply) = self.answer_other(request) else { return send.reset() };
                 let _ = send.send(&reply).await;
                 return send.finish();
             }
-            // Anything else is refused, as by a namenode that does not know it.
-            _ => return send.reset(),
+            Err(_) => return send.reset(),
         };
         let reply = match request {
             NodeRequest::Heartbeat(heartbeat) => NodeReply::Heartbeat(Box::new(self.heartbeat(peer.id.0, *heartbeat))),
@@ -551,31 +556,26 @@ impl Handler for Namenode {
 
 impl Namenode {
     /// `None` for a request that the script does not cover.
-    fn answer_added(&self, request: AddedRequest) -> Option<Result<AddedReply, WireError>> {
+    fn answer_other(&self, request: MetaRequest) -> Option<Result<ServiceReply, WireError>> {
         Some(Ok(match request {
-            AddedRequest::Forming if !self.script.lock().is_formed => {
+            MetaRequest::Forming if !self.script.lock().is_formed => {
                 return Some(Err(WireError::new(ErrorKind::NotFound, "there is no cluster")));
             }
-            AddedRequest::Forming => {
-                AddedReply::Forming(Forming { at: Timestamp::default(), is_upgraded: true, is_finalized: true })
+            MetaRequest::Forming => {
+                ServiceReply::Forming(Forming { at: Timestamp::default(), is_upgraded: true, is_finalized: true })
             }
-            AddedRequest::NewestBackup(_) => {
+            MetaRequest::NewestBackup { .. } => {
                 let mut heard = self.heard.lock();
                 let heartbeats = heard.counts.values().sum();
                 heard.heartbeats_until_obeyed.get_or_insert(heartbeats);
-                AddedReply::NewestBackup { backup: None, in_safe_mode: false }
+                ServiceReply::NewestBackup { backup: None, in_safe_mode: false }
             }
-            AddedRequest::MayRead { .. } => AddedReply::Done,
-            AddedRequest::Paths(_) => {
+            MetaRequest::Paths(_) => {
                 self.heard.lock().has_path_report = true;
-                AddedReply::Done
+                ServiceReply::Paths(dfs_proto::msg::reachability::PathReply::Done)
             }
-            AddedRequest::ConfirmedKeys => AddedReply::ConfirmedKeys(self.script.lock().confirmed.clone()),
-            AddedRequest::KnownConfirmations(keys) => {
-                self.heard.lock().known_confirmations = Some(keys);
-                AddedReply::Done
-            }
-            AddedRequest::VerifyCapability(_) => return Some(Err(WireError::new(ErrorKind::Forbidden, NOT_VERIFIED))),
+            MetaRequest::ConfirmedKeys => ServiceReply::ConfirmedKeys(self.script.lock().confirmed.clone()),
+            MetaRequest::VerifyCapability(_) => return Some(Err(WireError::new(ErrorKind::Forbidden, NOT_VERIFIED))),
             _ => return None,
         }))
     }

@@ -1,7 +1,7 @@
 //! The soft state that is valid for one term only.
 
 use dfs_meta::machine::backup::traces::Traces;
-use dfs_proto::msg::added::KnownBackup;
+use dfs_proto::msg::backup::KnownBackup;
 use parking_lot::Mutex;
 
 use super::first_cookies::FirstCookies;

@@ -96,7 +96,7 @@ impl Pending {
     }
 
     /// Adds the reply. `None` if the client will send the request again, or has no session.
-    fn answered(mut self, reply: &Result<MetaReply, WireError>, took: Duration) -> Option<Pending> {
+    fn answered(mut self, reply: Result<&MetaReply, &WireError>, took: Duration) -> Option<Pending> {
         let Work { loads, links, .. } = &mut self.work;
         let (subject, first) = loads.first_mut()?;
         (first.requests, first.latency_us) = (1, took.as_micros() as u64);
@@ -150,7 +150,7 @@ impl Pending {
         self,
         namenode: &Namenode,
         connection: &Connection,
-        reply: &Result<MetaReply, WireError>,
+        reply: Result<&MetaReply, &WireError>,
         took: Duration,
     ) {
         let Some(Pending { mut work, moved, .. }) = self.answered(reply, took) else { return };
@@ -248,7 +248,7 @@ mod tests {
     }
 
     fn counted(reply: Result<MetaReply, WireError>) -> Option<(Load, usize)> {
-        let work = Pending::of(&batch())?.answered(&reply, Duration::from_micros(30))?.work;
+        let work = Pending::of(&batch())?.answered(reply.as_ref(), Duration::from_micros(30))?.work;
         let mut sum = Load::default();
         work.loads.iter().for_each(|(_, load)| sum += *load);
         Some((sum, work.links.len()))

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use dfs_meta::inspect::audit::{self, Act, Action};
 use dfs_meta::machine::scope;
-use dfs_proto::msg::added::AddedRequest;
 use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::history::{HistoryRequest, SnapshotChange};
 use dfs_proto::msg::keys::{KeyRequest, Users, is_restricted};
@@ -84,13 +83,10 @@ impl Pending {
             }
             MetaRequest::OpenSession { description } => pending.detail = Some(shortened(description)),
             MetaRequest::Admin(admin) if about.is_audited => pending.detail = Some(describe(admin)),
+            _ if about.is_audited => pending.detail = Some(shortened(&format!("{request:?}"))),
             _ => {}
         }
         pending
-    }
-
-    pub fn of_added(request: &AddedRequest, about: &Description) -> Pending {
-        Pending { detail: about.is_audited.then(|| shortened(&format!("{request:?}"))), ..Pending::new(about) }
     }
 
     /// Finds the paths before the request changes them. The leader's cache usually has them.
@@ -107,7 +103,7 @@ impl Pending {
         Ok(())
     }
 
-    pub fn record(mut self, namenode: &Namenode, connection: &Connection, reply: &Result<MetaReply, WireError>) {
+    pub fn record(mut self, namenode: &Namenode, connection: &Connection, reply: Result<&MetaReply, &WireError>) {
         let term = namenode.reign.term().unwrap_or(0);
         let denied;
         let error = match reply {
@@ -141,7 +137,7 @@ impl Pending {
         self.record_outcome(namenode, connection, error);
     }
 
-    pub fn record_outcome(self, namenode: &Namenode, connection: &Connection, error: Option<&WireError>) {
+    fn record_outcome(self, namenode: &Namenode, connection: &Connection, error: Option<&WireError>) {
         let (key, changes) = (connection.peer().id, !self.acts.is_empty() || self.detail.is_some());
         let outcome = match error.map(|error| error.kind) {
             None if changes => Outcome::Done,

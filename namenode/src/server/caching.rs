@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use dfs_meta::inspect::query::{self, Asker};
 use dfs_meta::machine::private::{self, Touched};
-use dfs_proto::msg::added::AddedReply;
 use dfs_proto::msg::admin::Liveness;
+use dfs_proto::msg::calls::ServiceReply;
 use dfs_proto::msg::history::listed_directory;
 use dfs_proto::msg::meta::{Answer, MetaReply, Query, RevocationDone, Told};
 use dfs_proto::msg::watches::{Coverage, PartialReply, locks_of};
@@ -172,7 +172,7 @@ fn told(
 pub async fn stream(namenode: &Namenode, session: SessionId, mut send: SendStream, mut recv: RecvStream) {
     let (life, mut invalidations) = namenode.watches.begin(session, Moment::now());
     let tell = async {
-        send.send(&Ok::<_, WireError>(AddedReply::Watching { life })).await?;
+        send.send(&Ok::<_, WireError>(ServiceReply::Watching { life })).await?;
         while let Some(invalidation) = invalidations.recv().await {
             send.send(&invalidation).await?;
         }

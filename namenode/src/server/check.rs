@@ -6,8 +6,8 @@ use std::time::Instant;
 use dfs_meta::inspect::fsck::{self, STEPS, check_step, merge};
 use dfs_meta::inspect::health::Known;
 use dfs_meta::{Fault, View};
-use dfs_proto::msg::added::AddedReply;
 use dfs_proto::msg::admin::{FsckReport, Liveness, Problem, ProblemKind};
+use dfs_proto::msg::calls::ServiceReply;
 use dfs_proto::{ErrorKind, InodeId, WireError};
 use dfs_rpc::SendStream;
 use tokio::sync::OwnedSemaphorePermit;
@@ -39,7 +39,7 @@ pub async fn run_steps(
     caller: &mut SendStream,
     from: u32,
     budget_ms: u32,
-) -> Result<AddedReply, WireError> {
+) -> Result<ServiceReply, WireError> {
     scans::run(namenode, caller, slot(namenode, InodeId::ROOT), move |namenode, view| {
         let (mut report, mut next, begun) = (FsckReport::default(), from, Instant::now());
         while next < ALL_STEPS && (next == from || begun.elapsed().as_millis() < u128::from(budget_ms)) {
@@ -50,7 +50,7 @@ pub async fn run_steps(
             merge(&mut report, found);
             next += 1;
         }
-        Ok(AddedReply::Checked { report: Box::new(report), next, steps: ALL_STEPS })
+        Ok(ServiceReply::Checked { report: Box::new(report), next, steps: ALL_STEPS })
     })
     .await
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use dfs_meta::Body;
 use dfs_meta::state::rows::confirmation::confirmed_keys;
-use dfs_proto::msg::added::AddedReply;
+use dfs_proto::msg::calls::ServiceReply;
 use dfs_proto::msg::confirmation::ConfirmedKeys;
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::{NodeId, WireError};
@@ -18,21 +18,21 @@ pub fn require(namenode: &Namenode, key: NodeId) -> Result<(), WireError> {
 }
 
 /// A restricted key learns nothing about other clients.
-pub async fn list(namenode: &Namenode, asker: NodeId) -> Result<AddedReply, WireError> {
+pub async fn list(namenode: &Namenode, asker: NodeId) -> Result<ServiceReply, WireError> {
     namenode.leading()?;
     namenode.read_barrier().await?;
     let mut keys = namenode.read(confirmed_keys)?;
     if let Some(clients) = keys.clients.as_mut().filter(|_| is_restricted(asker)) {
         clients.retain(|id| *id == asker);
     }
-    Ok(AddedReply::ConfirmedKeys(keys))
+    Ok(ServiceReply::ConfirmedKeys(keys))
 }
 
-pub async fn confirm(namenode: &Arc<Namenode>, keys: ConfirmedKeys) -> Result<AddedReply, WireError> {
+pub async fn confirm(namenode: &Arc<Namenode>, keys: ConfirmedKeys) -> Result<(), WireError> {
     groups::require_first(namenode)?;
     namenode.leading()?;
     change(namenode, Body::ConfirmKeys(keys)).await?;
-    spread::to_all(namenode, None).await.map(|_| AddedReply::Done).map_err(spread::not_in_force)
+    spread::to_all(namenode, None).await.map(drop).map_err(spread::not_in_force)
 }
 
 /// Copies the list of group 0.

@@ -1,12 +1,11 @@
 //! Describes every request of the meta plane for admission, the logs and the metrics.
 //!
-//! The matches name every variant of `MetaRequest`, `AdminRequest` and `AddedRequest`, so a new one must be described.
+//! The matches name every variant of `MetaRequest` and `AdminRequest`, so a new one must be described.
 
 use std::time::Duration;
 
 use dfs_meta::machine::effects::Effects;
 use dfs_metrics::Operation;
-use dfs_proto::msg::added::AddedRequest;
 use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::backup::BackupRequest;
 use dfs_proto::msg::clients::ClientsRequest;
@@ -46,39 +45,60 @@ pub struct Description {
     /// The request's name in the logs, including the audit log.
     pub name: &'static str,
     pub roles: &'static [Role],
-    /// Only the leader serves such a request, and only for the key that holds the session. `added::admit` checks that
-    /// for added requests, and the handlers do for released ones.
+    /// Only the leader serves such a request, and only for the key that holds the session.
     pub session: Option<SessionId>,
+    /// The handler checks `session`, often in the same read as its own work. Otherwise `dispatch` does.
+    pub handler_checks_session: bool,
     /// The inode to which the logs attribute the request.
     pub inode: Option<InodeId>,
     /// The handler must then keep to the key's scope, unless `must_reach` covers the request.
     pub allows_restricted_keys: bool,
-    /// For a released request: an inode that must be within the reach of a restricted key.
+    /// An inode that must be within the reach of a restricted key.
     pub must_reach: Option<InodeId>,
-    /// The audit log records the text of this administrative or added request also when it succeeds. `audit::Pending`
+    /// The audit log records the text of this request also when it succeeds. `audit::Pending`
     /// derives the records of sessions, operations and snapshots from their arguments instead.
     pub is_audited: bool,
     /// Its span is off by default, because recording it would take longer than answering the request.
     pub is_query: bool,
     pub deadline: Duration,
-    /// The label in the metrics, or `None` for a request whose purpose is to wait.
-    pub operation: Option<&'static Operation>,
+    pub label: Label,
+}
+
+/// The operation under which the metrics count a request.
+#[derive(Clone, Copy)]
+pub enum Label {
+    Fixed(&'static Operation),
+    /// A report of a datanode, a request of a session, or else administration.
+    BySender,
+    /// For a request whose purpose is to wait.
+    Unmeasured,
 }
 
 impl Description {
+    pub fn operation(&self, sender: Role) -> Option<&'static Operation> {
+        match (self.label, sender, self.session) {
+            (Label::Fixed(operation), ..) => Some(operation),
+            (Label::BySender, Role::Datanode, _) => Some(&events::DATANODE_REPORT),
+            (Label::BySender, _, Some(_)) => Some(&events::SESSION),
+            (Label::BySender, _, None) => Some(&events::ADMIN),
+            (Label::Unmeasured, ..) => None,
+        }
+    }
+
     /// The defaults are the strictest.
     fn of(name: &'static str, roles: &'static [Role]) -> Description {
         Description {
             name,
             roles,
             session: None,
+            handler_checks_session: false,
             inode: None,
             allows_restricted_keys: false,
             must_reach: None,
             is_audited: true,
             is_query: false,
             deadline: ANSWER_DEADLINE,
-            operation: Some(&events::ADMIN),
+            label: Label::BySender,
         }
     }
 }
@@ -92,18 +112,17 @@ fn of_mounts(name: &'static str) -> Description {
     Description { allows_restricted_keys: true, ..unaudited(name, USERS) }
 }
 
-/// The handler refuses such a request, and every peer may learn why.
-fn retired() -> Description {
-    Description { roles: ALL_ROLES, ..of_mounts("retired") }
-}
-
-pub fn released(request: &MetaRequest) -> Description {
-    let of_client = |name| Description { operation: Some(&events::SESSION), ..of_mounts(name) };
-    let of_session = |name, session: &SessionId| Description { session: Some(*session), ..of_client(name) };
+pub fn of(request: &MetaRequest) -> Description {
+    let of_client = |name| Description { label: Label::Fixed(&events::SESSION), ..of_mounts(name) };
+    let of_session = |name, session: &SessionId| Description {
+        session: Some(*session),
+        handler_checks_session: true,
+        ..of_client(name)
+    };
     let of_mutation = |session: &SessionId, op: &Op| {
         let effects = Effects::of(op);
-        let operation = Some(events::of_mutation(op));
-        Description { inode: effects.subject, operation, ..of_session(effects.name, session) }
+        let label = Label::Fixed(events::of_mutation(op));
+        Description { inode: effects.subject, label, ..of_session(effects.name, session) }
     };
     match request {
         // `dfs_meta::scope` keeps these within the scope of a restricted key.
@@ -112,12 +131,12 @@ pub fn released(request: &MetaRequest) -> Description {
         MetaRequest::Query { session, query, .. } | MetaRequest::WatchedQuery { session, query, .. } => Description {
             inode: query.inode(),
             is_query: true,
-            operation: Some(events::of_query(query)),
+            label: Label::Fixed(events::of_query(query)),
             ..of_session("query", session)
         },
         MetaRequest::History { session, request, .. } => Description {
             inode: super::history::subject(request),
-            operation: Some(&events::HISTORY),
+            label: Label::Fixed(&events::HISTORY),
             ..of_session("history", session)
         },
         // Only gateways send these, and a gateway has an unrestricted key.
@@ -142,19 +161,123 @@ pub fn released(request: &MetaRequest) -> Description {
         MetaRequest::AwaitLock { session, inode, wait_ms, .. } => Description {
             inode: Some(*inode),
             must_reach: (*wait_ms != 0).then_some(*inode),
-            operation: None,
+            label: Label::Unmeasured,
             ..of_session("await lock", session)
         },
         MetaRequest::Node(request) => {
-            let operation = match request {
-                NodeRequest::AwaitOrders => None,
-                NodeRequest::Heartbeat(_) => Some(&events::HEARTBEAT),
-                _ => Some(&events::DATANODE_REPORT),
+            let label = match request {
+                NodeRequest::AwaitOrders => Label::Unmeasured,
+                NodeRequest::Heartbeat(_) => Label::Fixed(&events::HEARTBEAT),
+                _ => Label::Fixed(&events::DATANODE_REPORT),
             };
-            Description { operation, ..unaudited("datanode", &[Role::Datanode]) }
+            Description { label, ..unaudited("datanode", &[Role::Datanode]) }
         }
-        MetaRequest::Admin(request) => of_admin(request),
-        MetaRequest::Watch { .. } => retired(),
+        MetaRequest::Admin(request) => Description { label: Label::Fixed(&events::ADMIN), ..of_admin(request) },
+        // The server takes the enclosed request out, and describes that.
+        MetaRequest::Qualified { .. } | MetaRequest::PartialQuery { .. } => Description::of("envelope", &[]),
+        MetaRequest::Forming => unaudited("forming", &[Role::Datanode]),
+        MetaRequest::NewestBackup { .. } => unaudited("newest_backup", &[Role::Datanode, Role::Admin]),
+        MetaRequest::KnownRevocations(_) | MetaRequest::KnownConfirmations(_) => {
+            unaudited("revocations", &[Role::Datanode])
+        }
+        MetaRequest::Quota { session, request: QuotaRequest::Owners(OwnerRequest::Change { .. }), .. } => {
+            Description { session: Some(*session), ..Description::of("quota", ADMINS) }
+        }
+        MetaRequest::Quota { session, request, .. } => Description {
+            session: Some(*session),
+            allows_restricted_keys: true,
+            is_audited: matches!(request, QuotaRequest::RestoreSettings { .. }),
+            ..Description::of("quota", USERS)
+        },
+        MetaRequest::Compression(request) => {
+            let roles: &[Role] = match request {
+                CompressionRequest::Report(_) => &[Role::Datanode],
+                CompressionRequest::Total => USERS,
+            };
+            unaudited("compression", roles)
+        }
+        MetaRequest::Check { .. } => Description { deadline: SCAN_DEADLINE, ..unaudited("fsck", USERS) },
+        MetaRequest::Groups(request) => Description {
+            allows_restricted_keys: matches!(
+                request,
+                GroupsRequest::OfKey | GroupsRequest::List | GroupsRequest::Removed
+            ),
+            is_audited: matches!(request, GroupsRequest::Add(_) | GroupsRequest::Remove { .. }),
+            ..Description::of("groups", super::groups::roles(request))
+        },
+        MetaRequest::Junctions(request) => Description {
+            allows_restricted_keys: true,
+            is_audited: super::junctions::is_audited(request),
+            ..Description::of("junctions", super::junctions::roles(request))
+        },
+        MetaRequest::Paths(request) => Description {
+            allows_restricted_keys: matches!(request, PathRequest::Addresses(_) | PathRequest::Attempt { .. }),
+            is_audited: false,
+            ..Description::of("paths", super::reachability::roles(request))
+        },
+        MetaRequest::MayRead { .. } => unaudited("may_read", &[Role::Datanode]),
+        MetaRequest::VerifyCapability(_) | MetaRequest::VerifyTicket { .. } => unaudited("verify", &[Role::Datanode]),
+        MetaRequest::LeftRecords(_) => unaudited("journal", &[Role::Datanode]),
+        MetaRequest::Protection { request, .. } => Description {
+            allows_restricted_keys: true,
+            is_audited: matches!(request, ProtectionRequest::Change(_)),
+            ..Description::of("protection", USERS)
+        },
+        MetaRequest::Blame { from } => Description { is_audited: from.is_none(), ..Description::of("blame", ADMINS) },
+        MetaRequest::Rates(RateRequest::Change(_)) => Description::of("limit", ADMINS),
+        MetaRequest::Rates(request) => Description {
+            allows_restricted_keys: !matches!(request, RateRequest::List | RateRequest::Users),
+            ..of_mounts("rates")
+        },
+        MetaRequest::RegisterUserKey { .. } => Description::of("keys", ADMINS),
+        MetaRequest::KeyGroups { .. } => of_mounts("keys"),
+        MetaRequest::OpenHistory { .. } => Description::of("open history", ADMINS),
+        MetaRequest::MountState(state) => Description { session: Some(state.session), ..of_mounts("mount_state") },
+        MetaRequest::SettleMount { .. } => Description { is_audited: true, ..of_mounts("settle_mount") },
+        MetaRequest::ConfirmedKeys => Description {
+            allows_restricted_keys: true,
+            is_audited: false,
+            ..Description::of("keys", &[Role::Client, Role::Admin, Role::Datanode])
+        },
+        MetaRequest::ConfirmKeys(_) => Description::of("confirm", ADMINS),
+        MetaRequest::Migration(MigrationRequest::DeclareRoot { session, .. }) => {
+            Description { session: Some(*session), ..of_mounts("mount_state") }
+        }
+        MetaRequest::Migration(
+            MigrationRequest::ListWriters { session, .. } | MigrationRequest::ReportReaders { session, .. },
+        ) => Description { session: Some(*session), ..of_mounts("inquiry") },
+        MetaRequest::Migration(MigrationRequest::FindCopy(_) | MigrationRequest::FindCopies(_)) => {
+            of_mounts("mount_state")
+        }
+        MetaRequest::Migration(request) => Description {
+            is_audited: matches!(
+                request,
+                MigrationRequest::Pause(_) | MigrationRequest::Switch(_) | MigrationRequest::Configure { .. }
+            ),
+            ..Description::of("migration", ADMINS)
+        },
+        MetaRequest::UnsettledMounts => of_mounts("unsettled_mounts"),
+        MetaRequest::Time => of_mounts("time"),
+        MetaRequest::FileSystems(_) => unaudited("file_systems", &[Role::Datanode]),
+        MetaRequest::Duplicates | MetaRequest::DiskSpace => Description {
+            allows_restricted_keys: true,
+            is_audited: false,
+            ..Description::of("status", &[Role::Client, Role::Admin, Role::Datanode])
+        },
+        MetaRequest::Clients(request) => match request {
+            ClientsRequest::Locks { .. } => Description { allows_restricted_keys: false, ..of_mounts("locks") },
+            ClientsRequest::Evict { .. } => Description::of("evict", ADMINS),
+            ClientsRequest::ReportLocks { session, .. } | ClientsRequest::Flushed { session } => {
+                Description { session: Some(*session), ..of_mounts("inquiry") }
+            }
+            ClientsRequest::Released { .. } => of_mounts("inquiry"),
+        },
+        // `lookup_and_open` admits each of its two queries by the description of that query.
+        MetaRequest::LookupAndOpen { session, .. } => Description { session: Some(*session), ..of_mounts("query") },
+        MetaRequest::WatchStream { session } => Description { session: Some(*session), ..of_mounts("watch") },
+        MetaRequest::TokenStream { session }
+        | MetaRequest::ClaimTokens { session, .. }
+        | MetaRequest::AnnounceSize { session, .. } => Description { session: Some(*session), ..of_mounts("tokens") },
     }
 }
 
@@ -236,133 +359,13 @@ fn of_admin(request: &AdminRequest) -> Description {
     }
 }
 
-/// The label of an added request in the metrics depends on the sender's role.
-pub fn added(request: &AddedRequest, role: Role) -> Description {
-    let about = of_added(request);
-    let operation = match (role, about.session) {
-        (Role::Datanode, _) => &events::DATANODE_REPORT,
-        (_, Some(_)) => &events::SESSION,
-        (_, None) => &events::ADMIN,
-    };
-    let deadline = if request.is_scan() { SCAN_DEADLINE } else { about.deadline };
-    Description { deadline, operation: Some(operation), ..about }
-}
-
-fn of_added(request: &AddedRequest) -> Description {
-    match request {
-        AddedRequest::Forming => unaudited("forming", &[Role::Datanode]),
-        AddedRequest::NewestBackup(_) => unaudited("newest_backup", &[Role::Datanode, Role::Admin]),
-        AddedRequest::KnownRevocations(_) | AddedRequest::KnownConfirmations(_) => {
-            unaudited("revocations", &[Role::Datanode])
-        }
-        AddedRequest::Quota { session, request: QuotaRequest::Owners(OwnerRequest::Change { .. }), .. } => {
-            Description { session: Some(*session), ..Description::of("quota", ADMINS) }
-        }
-        AddedRequest::Quota { session, request, .. } => Description {
-            session: Some(*session),
-            allows_restricted_keys: true,
-            is_audited: matches!(request, QuotaRequest::RestoreSettings { .. }),
-            ..Description::of("quota", USERS)
-        },
-        AddedRequest::Compression(request) => {
-            let roles: &[Role] = match request {
-                CompressionRequest::Report(_) => &[Role::Datanode],
-                CompressionRequest::Total => USERS,
-            };
-            unaudited("compression", roles)
-        }
-        AddedRequest::Check { .. } => unaudited("fsck", USERS),
-        AddedRequest::Groups(request) => Description {
-            allows_restricted_keys: matches!(
-                request,
-                GroupsRequest::OfKey | GroupsRequest::List | GroupsRequest::Removed
-            ),
-            is_audited: matches!(request, GroupsRequest::Add(_) | GroupsRequest::Remove { .. }),
-            ..Description::of("groups", super::groups::roles(request))
-        },
-        AddedRequest::Junctions(request) => Description {
-            allows_restricted_keys: true,
-            is_audited: super::junctions::is_audited(request),
-            ..Description::of("junctions", super::junctions::roles(request))
-        },
-        AddedRequest::Paths(request) => Description {
-            allows_restricted_keys: matches!(request, PathRequest::Addresses(_) | PathRequest::Attempt { .. }),
-            is_audited: false,
-            ..Description::of("paths", super::reachability::roles(request))
-        },
-        AddedRequest::MayRead { .. } => unaudited("may_read", &[Role::Datanode]),
-        AddedRequest::VerifyCapability(_) | AddedRequest::VerifyTicket { .. } => unaudited("verify", &[Role::Datanode]),
-        AddedRequest::LeftRecords(_) => unaudited("journal", &[Role::Datanode]),
-        AddedRequest::Protection { request, .. } => Description {
-            allows_restricted_keys: true,
-            is_audited: matches!(request, ProtectionRequest::Change(_)),
-            ..Description::of("protection", USERS)
-        },
-        AddedRequest::Blame { from } => Description { is_audited: from.is_none(), ..Description::of("blame", ADMINS) },
-        AddedRequest::Rates(RateRequest::Change(_)) => Description::of("limit", ADMINS),
-        AddedRequest::Rates(request) => Description {
-            allows_restricted_keys: !matches!(request, RateRequest::List | RateRequest::Users),
-            ..of_mounts("rates")
-        },
-        AddedRequest::RegisterUserKey { .. } => Description::of("keys", ADMINS),
-        AddedRequest::KeyGroups { .. } => of_mounts("keys"),
-        AddedRequest::OpenHistory { .. } => Description::of("open history", ADMINS),
-        AddedRequest::MountState(state) => Description { session: Some(state.session), ..of_mounts("mount_state") },
-        AddedRequest::SettleMount { .. } => Description { is_audited: true, ..of_mounts("settle_mount") },
-        AddedRequest::ConfirmedKeys => Description {
-            allows_restricted_keys: true,
-            is_audited: false,
-            ..Description::of("keys", &[Role::Client, Role::Admin, Role::Datanode])
-        },
-        AddedRequest::ConfirmKeys(_) => Description::of("confirm", ADMINS),
-        AddedRequest::Migration(MigrationRequest::DeclareRoot { session, .. }) => {
-            Description { session: Some(*session), ..of_mounts("mount_state") }
-        }
-        AddedRequest::Migration(
-            MigrationRequest::ListWriters { session, .. } | MigrationRequest::ReportReaders { session, .. },
-        ) => Description { session: Some(*session), ..of_mounts("inquiry") },
-        AddedRequest::Migration(MigrationRequest::FindCopy(_) | MigrationRequest::FindCopies(_)) => {
-            of_mounts("mount_state")
-        }
-        AddedRequest::Migration(request) => Description {
-            is_audited: matches!(
-                request,
-                MigrationRequest::Pause(_) | MigrationRequest::Switch(_) | MigrationRequest::Configure { .. }
-            ),
-            ..Description::of("migration", ADMINS)
-        },
-        AddedRequest::UnsettledMounts => of_mounts("unsettled_mounts"),
-        AddedRequest::Time => of_mounts("time"),
-        AddedRequest::FileSystems(_) => unaudited("file_systems", &[Role::Datanode]),
-        AddedRequest::Duplicates | AddedRequest::DiskSpace => Description {
-            allows_restricted_keys: true,
-            is_audited: false,
-            ..Description::of("status", &[Role::Client, Role::Admin, Role::Datanode])
-        },
-        AddedRequest::Clients(request) => match request {
-            ClientsRequest::Locks { .. } => Description { allows_restricted_keys: false, ..of_mounts("locks") },
-            ClientsRequest::Evict { .. } => Description::of("evict", ADMINS),
-            ClientsRequest::ReportLocks { session, .. } | ClientsRequest::Flushed { session } => {
-                Description { session: Some(*session), ..of_mounts("inquiry") }
-            }
-            ClientsRequest::Released { .. } => of_mounts("inquiry"),
-        },
-        // `lookup_and_open` admits each of its two queries by the description of that query.
-        AddedRequest::LookupAndOpen { session, .. } => Description { session: Some(*session), ..of_mounts("query") },
-        AddedRequest::WatchStream { session } => Description { session: Some(*session), ..of_mounts("watch") },
-        AddedRequest::TokenStream { session }
-        | AddedRequest::ClaimTokens { session, .. }
-        | AddedRequest::AnnounceSize { session, .. } => Description { session: Some(*session), ..of_mounts("tokens") },
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use dfs_proto::{ClusterId, NodeId};
 
     fn permitted(role: Role, request: &MetaRequest) -> bool {
-        released(request).roles.contains(&role)
+        of(request).roles.contains(&role)
     }
 
     #[test]
@@ -398,7 +401,7 @@ mod tests {
     #[test]
     fn a_restricted_key_learns_nothing_about_other_clients_or_their_files() {
         let of = |request| {
-            let about = released(&MetaRequest::Admin(request));
+            let about = of(&MetaRequest::Admin(request));
             (about.allows_restricted_keys, about.must_reach)
         };
         assert_eq!(of(AdminRequest::StatusPage { from: Default::default() }), (true, None));

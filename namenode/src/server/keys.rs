@@ -13,6 +13,7 @@ use dfs_meta::state::rows::{self, key_groups};
 use dfs_proto::limits::{CLIENTS_MAX, REVOKED_KEYS_MAX};
 use dfs_proto::msg::keys::{Expiring, KEY_PAGE_MAX, KeyInfo, KeyReply, KeyRequest, expires_soon, is_restricted};
 use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::msg::quotas::QuotaRequest;
 use dfs_proto::msg::rotation::{Generations, Updates};
 use dfs_proto::{CapabilityKey, ErrorKind, InodeId, NodeId, PeerIdentity, Role, Timestamp, WireError, refusals};
 use dfs_rpc::tls::updates::generations;
@@ -44,7 +45,12 @@ pub fn check_restricted(
         MetaRequest::Query { session, query, .. } | MetaRequest::WatchedQuery { session, query, .. } => {
             lease::require(namenode, key, Access::Query(*session, query))?;
         }
-        MetaRequest::History { .. } => lease::require(namenode, key, Access::Any)?,
+        // The writer of an open file sends it.
+        MetaRequest::Quota { request: QuotaRequest::RetainsOverwrites { .. }, .. } => {}
+        MetaRequest::History { .. }
+        | MetaRequest::Quota { .. }
+        | MetaRequest::Junctions(_)
+        | MetaRequest::Protection { .. } => lease::require(namenode, key, Access::Any)?,
         _ => {}
     }
     let Some(inode) = must_reach else { return Ok(()) };
@@ -94,7 +100,7 @@ pub async fn answer(namenode: &Arc<Namenode>, peer: PeerIdentity, request: KeyRe
     }
 }
 
-/// `AddedRequest::RegisterUserKey`.
+/// `MetaRequest::RegisterUserKey`.
 pub async fn register_user(namenode: &Arc<Namenode>, key: KeyInfo, groups: Vec<u32>) -> Result<(), WireError> {
     super::groups::require_first(namenode)?;
     namenode.leading()?;
@@ -102,7 +108,7 @@ pub async fn register_user(namenode: &Arc<Namenode>, key: KeyInfo, groups: Vec<u
     register(namenode, key, Some(groups)).await
 }
 
-/// `AddedRequest::KeyGroups`.
+/// `MetaRequest::KeyGroups`.
 pub async fn supplementary_groups(
     namenode: &Namenode,
     sender: NodeId,

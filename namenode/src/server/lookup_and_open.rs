@@ -1,15 +1,15 @@
-//! Serves `AddedRequest::LookupAndOpen` as the two queries that it stands for. `PROTOCOL.md`, "Opening and closing files".
+//! Serves `MetaRequest::LookupAndOpen` as the two queries that it stands for. `PROTOCOL.md`, "Opening and closing files".
 
 use std::time::Duration;
 
 use dfs_proto::WireError;
-use dfs_proto::msg::added::{AddedReply, AddedRequest};
+use dfs_proto::msg::calls::ServiceReply;
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, OpenedFile, Query};
-use dfs_proto::msg::watches::{Coverage, PartialReply};
 use dfs_rpc::trace::TraceId;
 use dfs_rpc::{Connection, SendStream};
 
-use super::{Envelope, Server, accesses, describe, upgrade, wrong_handler};
+use super::dispatch::{Envelope, Reply, dispatch};
+use super::{Server, accesses, describe, upgrade, wrong_handler};
 
 /// How long the open may delay the look-up, whose caller may not want the file at all.
 const OPEN_WAIT: Duration = Duration::from_millis(200);
@@ -19,19 +19,20 @@ impl Server {
         &self,
         connection: &Connection,
         send: &mut SendStream,
-        request: AddedRequest,
+        request: MetaRequest,
         id: Option<TraceId>,
-    ) -> Result<AddedReply, WireError> {
-        upgrade::admit_added(&self.namenode, connection, &request)?;
-        let AddedRequest::LookupAndOpen { session, life, caller, parent, name } = request else {
+    ) -> Result<ServiceReply, WireError> {
+        upgrade::admit(&self.namenode, connection, &request)?;
+        let MetaRequest::LookupAndOpen { session, life, caller, parent, name } = request else {
             return Err(wrong_handler());
         };
         let query = Query::Lookup { parent, name };
         let lookup = MetaRequest::WatchedQuery { session, caller: caller.clone(), query, life };
-        let mut coverage = Coverage::default();
-        let envelope = Envelope { qualifier: None, coverage: Some(&mut coverage) };
-        let reply = self.answer(connection, send, lookup, envelope, id).await?;
-        let opened = match &reply {
+        let envelope = Envelope { qualifier: None, accepts_partial_lease: true };
+        let Reply::Partial(lookup) = self.answer(connection, send, lookup, envelope, id).await? else {
+            return Err(wrong_handler());
+        };
+        let opened = match &lookup.reply {
             // Without a lease the client could not keep the open.
             MetaReply::Watched { answer: Ok(Answer::Attr(attr)), valid_ms: 1.. } if accesses::is_file(attr) => {
                 let query = Query::Open { inode: attr.inode, read: true, write: false };
@@ -39,7 +40,7 @@ impl Server {
             }
             _ => None,
         };
-        Ok(AddedReply::LookedUp { lookup: Box::new(PartialReply { reply, coverage }), opened })
+        Ok(ServiceReply::LookedUp { lookup: Box::new(lookup), opened })
     }
 
     /// A refusal gets no audit record here. If a program wants the file, the client sends an ordinary open, which gets one.
@@ -49,9 +50,11 @@ impl Server {
         send: &mut SendStream,
         open: MetaRequest,
     ) -> Option<Box<OpenedFile>> {
-        self.admit(connection, &open, &describe::released(&open)).ok()?;
-        match tokio::time::timeout(OPEN_WAIT, self.dispatch(connection, send, open, Envelope::default())).await {
-            Ok(Ok(MetaReply::Answer(Answer::Opened(file)))) => Some(Box::new(file)),
+        let about = describe::of(&open);
+        self.admit(connection, &open, &about).ok()?;
+        let opening = dispatch(&self.namenode, connection, send, open, &about, Envelope::default());
+        match tokio::time::timeout(OPEN_WAIT, opening).await {
+            Ok(Ok(Reply::Meta(MetaReply::Answer(Answer::Opened(file))))) => Some(Box::new(file)),
             _ => None,
         }
     }

@@ -5,7 +5,7 @@ use dfs_meta::machine::history::mounts::{Buffering, buffering};
 use dfs_meta::machine::losses::{LossCommand, MountSession, row_of_mount};
 use dfs_meta::state::rows;
 use dfs_meta::state::rows::losses::losses;
-use dfs_proto::msg::added::AddedReply;
+use dfs_proto::msg::calls::ServiceReply;
 use dfs_proto::msg::meta::MetaReply;
 use dfs_proto::msg::mounts::MountState;
 use dfs_proto::msg::write_behind::{LOSS_REPORTS_MAX, LossReport, LostChanges};
@@ -26,12 +26,12 @@ async fn change(namenode: &Namenode, command: LossCommand) -> Result<(), WireErr
     Ok(())
 }
 
-pub async fn state_reported(namenode: &Namenode, state: MountState) -> Result<AddedReply, WireError> {
+pub async fn state_reported(namenode: &Namenode, state: MountState) -> Result<ServiceReply, WireError> {
     // The mount buffers changes after this answer, so no later leader may regard it as idle.
     namenode.read_barrier().await?;
     let term = namenode.leading()?;
     namenode.term.losses.note(state, term);
-    Ok(AddedReply::Term(term))
+    Ok(ServiceReply::Term(term))
 }
 
 /// Must precede the end of these sessions, unless their own clients close them with everything stored.
@@ -48,13 +48,13 @@ pub async fn record_ends(namenode: &Namenode, sessions: &[SessionId]) -> Result<
     if pending.is_empty() { Ok(()) } else { change(namenode, LossCommand::End(pending)).await }
 }
 
-pub async fn settle(namenode: &Namenode, holder: NodeId, session: SessionId) -> Result<AddedReply, WireError> {
+pub async fn settle(namenode: &Namenode, holder: NodeId, session: SessionId) -> Result<(), WireError> {
     namenode.leading()?;
     namenode.read_barrier().await?;
     if namenode.read(|view| rows::session(view, session))?.is_some_and(|row| row.holder == holder) {
         return Err(WireError::new(ErrorKind::Unavailable, "the session has not ended yet"));
     }
-    change(namenode, LossCommand::Settle { session, holder }).await.map(|()| AddedReply::Done)
+    change(namenode, LossCommand::Settle { session, holder }).await
 }
 
 pub async fn reported(
@@ -92,11 +92,11 @@ pub fn unsettled(namenode: &Namenode) -> Result<Vec<SessionId>, WireError> {
     Ok(namenode.read(losses)?.into_iter().filter(|(_, row)| row.is_unsettled).map(|(session, _)| session).collect())
 }
 
-pub async fn count_unsettled(namenode: &Namenode) -> Result<AddedReply, WireError> {
+pub async fn count_unsettled(namenode: &Namenode) -> Result<ServiceReply, WireError> {
     namenode.leading()?;
     namenode.read_barrier().await?;
     let count = namenode.read(losses)?.values().filter(|row| row.is_unsettled).count();
-    Ok(AddedReply::UnsettledMounts(count as u32))
+    Ok(ServiceReply::UnsettledMounts(count as u32))
 }
 
 /// Lists the warnings, those with a known count first. `acknowledge` ends all of them.

@@ -7,7 +7,7 @@ use dfs_meta::Body;
 use dfs_meta::inspect::history::protection;
 use dfs_meta::machine::history::protection::{Protect, files};
 use dfs_meta::state::rows;
-use dfs_proto::msg::added::AddedReply;
+use dfs_proto::msg::calls::ServiceReply;
 use dfs_proto::msg::protection::{ProtectionChange, ProtectionRequest, RetentionMode};
 use dfs_proto::{Caller, ErrorKind, InodeId, PeerIdentity, Role, WireError};
 use tokio::time::{Instant, sleep};
@@ -26,7 +26,7 @@ pub async fn answer(
     peer: PeerIdentity,
     caller: Caller,
     request: ProtectionRequest,
-) -> Result<AddedReply, WireError> {
+) -> Result<ServiceReply, WireError> {
     client::check_caller(&caller)?;
     namenode.leading()?;
     namenode.read_barrier().await?;
@@ -48,7 +48,7 @@ pub async fn answer(
         }
     }
     let reply = namenode.read_long(move |view| protection::answer(view, (key, &caller), agreed, &request));
-    reply.await?.map(AddedReply::Protection)
+    reply.await?.map(ServiceReply::Protection)
 }
 
 /// Only an administrator can protect a file that may have writers.

@@ -8,7 +8,7 @@ use dfs_meta::machine::domain::snapshots::retains_overwrites;
 use dfs_meta::machine::history::keys::OrphanedKeys;
 use dfs_meta::machine::scope;
 use dfs_meta::{Body, View};
-use dfs_proto::msg::added::AddedReply;
+use dfs_proto::msg::calls::ServiceReply;
 use dfs_proto::msg::quotas::{QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
 use dfs_proto::{Caller, ErrorKind, InodeId, PeerIdentity, Role, SessionId, WireError};
 
@@ -21,7 +21,7 @@ pub async fn answer(
     session: SessionId,
     caller: Caller,
     request: QuotaRequest,
-) -> Result<AddedReply, WireError> {
+) -> Result<ServiceReply, WireError> {
     client::check_caller(&caller)?;
     namenode.read_barrier().await?;
     let reply = match request {
@@ -56,7 +56,7 @@ pub async fn answer(
             restore_settings(namenode, pairs.into_iter().map(command).collect()).await?
         }
     };
-    Ok(AddedReply::Quota(reply))
+    Ok(ServiceReply::Quota(reply))
 }
 
 async fn restore_settings(namenode: &Arc<Namenode>, commands: Vec<RestoreSettings>) -> Result<QuotaReply, WireError> {

@@ -7,8 +7,8 @@ use dfs_meta::machine::backup::{self, BackupCommand, Finding, counter};
 use dfs_meta::machine::effects::Effects;
 use dfs_meta::state::rows::{self, ChunkRow};
 use dfs_planner::reconcile;
-use dfs_proto::msg::added::{AddedReply, KnownBackup};
-use dfs_proto::msg::backup::{FULL_BACKUP_MARK, SafeMode};
+use dfs_proto::msg::backup::{FULL_BACKUP_MARK, KnownBackup, SafeMode};
+use dfs_proto::msg::calls::ServiceReply;
 use dfs_proto::msg::meta::{Op, Query};
 use dfs_proto::msg::node::ReplicaReport;
 use dfs_proto::{ChunkId, NodeId, WireError, refusals};
@@ -32,7 +32,7 @@ pub fn status(namenode: &Namenode) -> Result<Option<SafeMode>, WireError> {
 }
 
 /// Tells the datanodes which backup is the newest, and learns it from them in safe mode.
-pub async fn newest_backup(namenode: &Namenode, reported: Option<KnownBackup>) -> Result<AddedReply, WireError> {
+pub async fn newest_backup(namenode: &Namenode, reported: Option<KnownBackup>) -> Result<ServiceReply, WireError> {
     namenode.leading()?;
     namenode.read_barrier().await?;
     let (backups, safe_mode) = (namenode.read(rows::backups)?, namenode.read(rows::safe_mode)?);
@@ -50,7 +50,7 @@ pub async fn newest_backup(namenode: &Namenode, reported: Option<KnownBackup>) -
         pin.map(|pin| KnownBackup { number: pin.number, name: pin.name, location: pin.location })
             .or_else(|| counter::without_backups(backups.last))
     };
-    Ok(AddedReply::NewestBackup { backup, in_safe_mode: safe_mode.is_some() })
+    Ok(ServiceReply::NewestBackup { backup, in_safe_mode: safe_mode.is_some() })
 }
 
 fn replicas_show_restore(namenode: &Namenode, next_chunk: ChunkId) -> Result<bool, WireError> {

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use dfs_meta::machine::scope::claims::allowed_claim;
 use dfs_meta::state::rows;
-use dfs_proto::msg::added::AddedReply;
 use dfs_proto::msg::keys::is_restricted;
-use dfs_proto::msg::meta::{Answer, FileCommit};
+use dfs_proto::msg::meta::{Answer, FileCommit, MetaReply};
 use dfs_proto::msg::tokens::{ALIVE_INTERVAL, CLAIMS_MAX, Claim, ToMount, Token, TokenMode};
 use dfs_proto::{Attr, ErrorKind, Extent, FileKind, Grant, InodeId, NodeId, SessionId, WireError};
 use dfs_rpc::{Moment, RecvStream, RpcError, SendStream, ticks};
@@ -36,7 +35,7 @@ pub async fn stream(namenode: &Namenode, key: NodeId, session: SessionId, mut se
     let tokens = &namenode.term.tokens;
     let (number, mut messages) = tokens.connect(session);
     let sending = async {
-        send.send(&Ok::<_, WireError>(AddedReply::Done)).await?;
+        send.send(&Ok::<_, WireError>(MetaReply::Done)).await?;
         while let Some(message) = timeout(until_alive(number), messages.recv()).await.unwrap_or(Some(ToMount::Alive)) {
             if let ToMount::Granted { inode, token, .. } = message
                 && token.mode == TokenMode::Write
@@ -66,12 +65,7 @@ pub async fn stream(namenode: &Namenode, key: NodeId, session: SessionId, mut se
     send.reset();
 }
 
-pub fn claim(
-    namenode: &Namenode,
-    key: NodeId,
-    session: SessionId,
-    claims: Vec<Claim>,
-) -> Result<AddedReply, WireError> {
+pub fn claim(namenode: &Namenode, key: NodeId, session: SessionId, claims: Vec<Claim>) -> Result<(), WireError> {
     if claims.len() > CLAIMS_MAX {
         return Err(WireError::new(
             ErrorKind::InvalidArgument,
@@ -82,14 +76,14 @@ pub fn claim(
         claims.into_iter().filter_map(|claim| allowed_claim(view, key, session, claim).transpose()).collect()
     })?;
     namenode.term.tokens.claim(session, &allowed);
-    Ok(AddedReply::Done)
+    Ok(())
 }
 
 /// Returns when the other mounts that have the file open have given its size to their kernels.
-pub async fn announce_size(namenode: &Namenode, writer: SessionId, inode: InodeId) -> Result<AddedReply, WireError> {
+pub async fn announce_size(namenode: &Namenode, writer: SessionId, inode: InodeId) -> Result<(), WireError> {
     namenode.leading()?;
     match timeout(NOTED_WAIT, try_join_all(namenode.term.tokens.tell_extended(writer, inode))).await {
-        Ok(Ok(_)) => Ok(AddedReply::Done),
+        Ok(Ok(_)) => Ok(()),
         _ => Err(WireError::new(ErrorKind::Timeout, "another mount has the file open, and is not responding")),
     }
 }

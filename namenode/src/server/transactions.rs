@@ -14,7 +14,6 @@ use dfs_meta::machine::transactions::outcomes::{Inquiry, Outcomes};
 use dfs_meta::machine::transactions::{self, Decision, TransactionCommand};
 use dfs_meta::state::rows;
 use dfs_meta::state::rows::junctions::TransactionId;
-use dfs_proto::msg::added::{AddedReply, AddedRequest};
 use dfs_proto::msg::backup::BackupManifest;
 use dfs_proto::msg::groups::{Contact, GROUPS_MAX, GroupId};
 use dfs_proto::msg::junctions::{JunctionId, JunctionReply, JunctionRequest};
@@ -181,9 +180,9 @@ impl Participant {
     pub async fn ask(&self, step: Step) -> Result<StepReply, WireError> {
         let within =
             if matches!(step, Step::Prepare(..) | Step::Flush(_) | Step::Inherit(..)) { SLOW_STEP } else { PAUSE_MAX };
-        let request = AddedRequest::Junctions(JunctionRequest::Step(encode(&step)?));
+        let request = JunctionRequest::Step(encode(&step)?);
         match spread::call(&self.namenode, &self.contact, request, within).await {
-            Ok(AddedReply::Junctions(JunctionReply::Step(reply))) => decode(&reply),
+            Ok(JunctionReply::Step(reply)) => decode(&reply),
             other => {
                 let error = repeatable(failure(other));
                 Err(WireError::new(error.kind, format!("group {}: {error}", self.group)))

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use dfs_meta::machine::rules;
 use dfs_meta::state::rows;
 use dfs_meta::{Body, Fault, View};
-use dfs_proto::msg::added::AddedRequest;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, Duty, Liveness};
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::msg::meta::MetaRequest;
@@ -48,14 +47,6 @@ pub fn admit(namenode: &Namenode, connection: &Connection, request: &MetaRequest
         }
         (Release::Current, false) => require_known(namenode, request),
         _ => Ok(()),
-    }
-}
-
-/// As [`admit`], for an added request.
-pub fn admit_added(namenode: &Namenode, connection: &Connection, request: &AddedRequest) -> Result<(), WireError> {
-    match connection.release() {
-        Release::Previous if namenode.is_finalized() => Err(too_old()),
-        _ => require_known(namenode, request),
     }
 }
 

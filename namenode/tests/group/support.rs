@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use dfs_client::{ClusterConfig, Dfs, NodeAddr, Options};
 use dfs_namenode::{Config, Peer, Timers};
-use dfs_proto::msg::added::{AddedReply, AddedRequest, Call};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, Member, Status};
+use dfs_proto::msg::calls::ServiceReply;
 use dfs_proto::msg::group::{GroupReply, GroupRequest, GroupStatus, MemberRole, NamenodeAddr};
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, NewNode, Op, OpReply, Query, SessionGrant};
 use dfs_proto::msg::node::{Heartbeat, HeartbeatReply, NodeReply, NodeRequest};
@@ -332,9 +332,9 @@ impl Client<'_> {
         let target = self.target(self.leader());
         let opened = async {
             let (mut send, mut recv) = self.pool.get(&target).await?.open().await?;
-            send.send(&AddedRequest::WatchStream { session }.framed()).await?;
-            match recv.recv::<Result<AddedReply, WireError>>().await?.map_err(RpcError::Refused)? {
-                AddedReply::Watching { life } => Ok((life, send, recv)),
+            send.send(&MetaRequest::WatchStream { session }).await?;
+            match recv.recv::<Result<ServiceReply, WireError>>().await?.map_err(RpcError::Refused)? {
+                ServiceReply::Watching { life } => Ok((life, send, recv)),
                 other => panic!("{other:?}"),
             }
         };

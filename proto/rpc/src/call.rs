@@ -1,6 +1,9 @@
+use std::borrow::Borrow;
 use std::time::Duration;
 
 use dfs_proto::WireError;
+use dfs_proto::msg::calls::Call;
+use dfs_proto::msg::meta::MetaRequest;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -23,6 +26,20 @@ pub async fn ask<Q: Serialize, A: DeserializeOwned>(connection: &Connection, req
     send.send_request(request).await?;
     send.finish();
     recv.recv::<Result<A, WireError>>().await?.map_err(RpcError::Refused)
+}
+
+/// As `call`, for a request to a namenode.
+pub async fn call_namenode<C: Call>(
+    connection: &Connection,
+    request: &C,
+    deadline: Duration,
+) -> Result<C::Reply, RpcError> {
+    unpack::<C>(call::<MetaRequest, _>(connection, request.request().borrow(), deadline).await?)
+}
+
+/// Takes the reply to a request out of the message that the namenode has sent.
+pub fn unpack<C: Call>(wire: C::Wire) -> Result<C::Reply, RpcError> {
+    C::reply(wire).ok_or_else(|| RpcError::Malformed("the namenode sent a reply to another kind of request".into()))
 }
 
 /// As `call`, for messages up to `limits::RAFT_FRAME_MAX`.

@@ -60,7 +60,7 @@ mod unix;
 pub mod unsaved;
 pub mod virtual_time;
 
-pub use call::{ask, call, call_large};
+pub use call::{ask, call, call_large, call_namenode, unpack};
 pub use endpoint::{Connection, Endpoint, Target};
 pub use error::RpcError;
 pub use home::{Home, HomeError};

@@ -127,3 +127,12 @@ pub struct SafeMode {
     /// Datanodes whose replicas the leader has not yet compared with the restored metadata.
     pub unreported: Vec<NodeId>,
 }
+
+/// A metadata backup, which the datanodes remember beyond the loss of the namenodes.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct KnownBackup {
+    /// The number of its pin, which does not depend on a clock.
+    pub number: u64,
+    pub name: String,
+    pub location: String,
+}

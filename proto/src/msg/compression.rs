@@ -1,4 +1,4 @@
-//! Compression of replicas. `AddedRequest::Compression` carries the requests.
+//! Compression of replicas. `MetaRequest::Compression` carries the requests.
 
 use serde::{Deserialize, Serialize};
 

@@ -169,6 +169,14 @@ pub enum KeyReply {
     Generations(NodeId, Generations) = 9,
 }
 
+/// As [`Users::map`], for a key that has the supplementary groups `groups`.
+pub fn map_caller<'a>(users: Users, groups: &[u32], caller: &'a Caller) -> Cow<'a, Caller> {
+    match users {
+        Users::Only { uid, gid } => Cow::Owned(Caller { uid, gid, groups: groups.to_vec() }),
+        Users::Any | Users::RootSquash => users.map(caller),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -19,25 +19,68 @@ use crate::msg::hadoop::CallAttempt;
 use crate::msg::history::{HistoryReply, HistoryRequest};
 use crate::msg::listing::{KeyListing, KeyPage};
 use crate::msg::policy::{Allowance, Governance};
+use crate::msg::qualifier::Qualifier;
 use crate::msg::stripes::StripeTicket;
 use crate::msg::write_behind::{LossReport, SpaceReply, SpaceRequest};
-use crate::msg::{activity, admin, node};
+use crate::msg::{
+    activity, admin, backup, clients, compression, confirmation, groups, history, junctions, keys, migration, mounts,
+    node, protection, quotas, rates, reachability, session_journal, tokens,
+};
 use crate::name::Name;
 use crate::tags::{self, tagged};
 use crate::xattr::{XattrMode, XattrName, XattrValue};
 
 /// Everything that may arrive on the meta plane. Which roles may send which is decided per request.
-#[derive(Clone, Serialize, Deserialize, Debug)]
+///
+/// The reply is a [`MetaReply`], unless a variant names another type. Send such a request as a [`Call`](super::calls::Call).
+#[tagged(retired(8))]
+#[derive(Clone, Debug)]
 pub enum MetaRequest {
-    /// Answered with `MetaReply::Session`. Only the leader answers, as with all that follow.
+    // Sessions and mounts.
+    /// Answered with `MetaReply::Session`. Only the leader answers, as with every request of a session.
     OpenSession {
         /// For people: host, process, mount point. At most 255 bytes.
         description: String,
-    },
+    } = 0,
     /// Keeps the session's lease; sent every third of it.
     Renew {
         session: SessionId,
-    },
+    } = 1,
+    /// What was done until the session was asked for it under this number (`Revocation::store`) is stored. Answered with
+    /// `Done`.
+    Stored {
+        session: SessionId,
+        number: u64,
+    } = 12,
+    /// Replaces the session's space reservation. Answered with `Space`.
+    ReserveSpace {
+        session: SessionId,
+        request: SpaceRequest,
+    } = 16,
+    /// For activity accounting; sent about once a second while the session reads. Answered with `Done`.
+    ReportReads {
+        session: SessionId,
+        report: activity::ReadReport,
+    } = 14,
+    /// Repeated until an administrator has acknowledged the losses. Answered with `LossesAcknowledged`.
+    ReportLoss {
+        session: SessionId,
+        report: LossReport,
+    } = 17,
+    /// Reply: `ServiceReply::Term`.
+    MountState(mounts::MountState) = [256, 0, 5],
+    /// The mount has stored or reported the pending changes of its ended session. Reply: `Done`.
+    SettleMount {
+        session: SessionId,
+    } = [256, 0, 6],
+    /// Counts the ended sessions whose pending changes are unaccounted for. Reply: `ServiceReply::UnsettledMounts`.
+    UnsettledMounts = [256, 0, 7],
+    /// Reply: `ServiceReply::Clients`.
+    Clients(clients::ClientsRequest) = [256, 0, 21],
+    /// Reply: `ServiceReply::Rates`.
+    Rates(rates::RateRequest) = [256, 0, 22],
+
+    // Mutations.
     /// A change of the namespace or of a file's map, done exactly once.
     Mutate {
         id: RequestId,
@@ -45,22 +88,43 @@ pub enum MetaRequest {
         acked_below: u64,
         caller: Caller,
         op: Op,
-    },
+    } = 2,
+    /// As `Mutate`, of a session that is told on the stream `life` what changes. May be answered with `MutatedTold`.
+    WatchedMutate {
+        id: RequestId,
+        acked_below: u64,
+        caller: Caller,
+        op: Op,
+        life: u64,
+    } = 13,
+    /// As `Mutate`, or with `life` as `WatchedMutate`, for a Hadoop client. A successful reply is recorded under `call`.
+    HadoopMutate {
+        id: RequestId,
+        acked_below: u64,
+        caller: Caller,
+        op: Op,
+        life: Option<u64>,
+        call: Option<CallAttempt>,
+    } = 18,
+    /// A mutation, with a qualifier for its operation. Reply: that of the mutation.
+    Qualified {
+        qualifier: Qualifier,
+        #[serde(deserialize_with = "enclosed_request")]
+        request: Box<MetaRequest>,
+    } = [256, 1],
+    /// Fences the earlier attempts at a call. Answered with `Mutated` if one has a recorded reply, and otherwise with `Done`.
+    ResumeCall {
+        session: SessionId,
+        call: CallAttempt,
+    } = 19,
+
+    // Queries and caching.
     /// A linearizable read.
     Query {
         session: SessionId,
         caller: Caller,
         query: Query,
-    },
-    /// A client found a replica missing or damaged.
-    ReportBad {
-        chunk: ChunkId,
-        epoch: Epoch,
-        node: NodeId,
-        reason: String,
-    },
-    Node(node::NodeRequest),
-    Admin(admin::AdminRequest),
+    } = 3,
     /// As `Query`, and tell the session on the stream `life` when the answer is no longer true. Answered
     /// with `MetaReply::Watched`.
     WatchedQuery {
@@ -68,11 +132,40 @@ pub enum MetaRequest {
         caller: Caller,
         query: Query,
         life: u64,
-    },
-    /// Retired: namenodes answer `NotSupported`.
-    Watch {
+    } = 7,
+    /// A `WatchedQuery` whose sender accepts a lease on a part of the answer. Reply: a `PartialReply`.
+    PartialQuery {
+        #[serde(deserialize_with = "enclosed_request")]
+        request: Box<MetaRequest>,
+    } = [256, 2],
+    /// A look-up as in a `PartialQuery`, and a read-only open of the file that it finds. Reply: `ServiceReply::LookedUp`.
+    LookupAndOpen {
         session: SessionId,
-    },
+        life: u64,
+        caller: Caller,
+        parent: InodeId,
+        name: Name,
+    } = [256, 0, 34],
+    /// Opens the stream on which the leader invalidates the session's cache, and ends the session's previous one. Reply:
+    /// `ServiceReply::Watching`. The client then answers each `Invalidation` with a `RevocationDone`, once it has dropped those entries.
+    WatchStream {
+        session: SessionId,
+    } = [256, 0, 18],
+
+    // Open files, locks and tokens.
+    /// The session has no handle on these inodes any more. Sent late and in batches, at most
+    /// `limits::OPENS_PAGE_MAX`. Answered with `Done`.
+    Closed {
+        session: SessionId,
+        inodes: Vec<InodeId>,
+    } = 10,
+    /// What the session has open, asked for with `MetaReply::Announce`, in pages of at most
+    /// `limits::OPENS_PAGE_MAX`. Answered with `Done`.
+    Announce {
+        session: SessionId,
+        inodes: Vec<InodeId>,
+        last: bool,
+    } = 11,
     /// Waits until `Op::Lock` with the same claim has a chance, at most `wait_ms` (and
     /// `limits::LOCK_WAIT_MAX_MS`). Changes no state. `Done`: ask for the lock now; `WouldBlock`: not yet,
     /// and the place in the queue is kept for a moment; `Deadlock`. With 0 the place is given up.
@@ -83,73 +176,139 @@ pub enum MetaRequest {
         /// The owner waits for nothing else meanwhile: a circle of such owners is refused.
         detect_deadlock: bool,
         wait_ms: u64,
-    },
-    /// The session has no handle on these inodes any more. Sent late and in batches, at most
-    /// `limits::OPENS_PAGE_MAX`. Answered with `Done`.
-    Closed {
+    } = 9,
+    /// Reply: `Done`. The stream then carries `FromMount` and `ToMount` messages.
+    TokenStream {
         session: SessionId,
-        inodes: Vec<InodeId>,
-    },
-    /// What the session has open, asked for with `MetaReply::Announce`, in pages of at most
-    /// `limits::OPENS_PAGE_MAX`. Answered with `Done`.
-    Announce {
+    } = [256, 0, 8],
+    /// Reply: `Done`.
+    ClaimTokens {
         session: SessionId,
-        inodes: Vec<InodeId>,
-        last: bool,
-    },
-    /// What was done until the session was asked for it under this number (`Revocation::store`) is stored. Answered with
-    /// `Done`.
-    Stored {
+        claims: Vec<tokens::Claim>,
+    } = [256, 0, 9],
+    /// A mount has extended a file. Reply: `Done`, when the other mounts that have it open know its size.
+    #[since(10)]
+    AnnounceSize {
         session: SessionId,
-        number: u64,
-    },
-    /// As `Mutate`, of a session that is told on the stream `life` what changes. May be answered with `MutatedTold`.
-    WatchedMutate {
-        id: RequestId,
-        acked_below: u64,
-        caller: Caller,
-        op: Op,
-        life: u64,
-    },
-    /// For activity accounting; sent about once a second while the session reads. Answered with `Done`.
-    ReportReads {
-        session: SessionId,
-        report: activity::ReadReport,
-    },
+        inode: InodeId,
+    } = [256, 0, 35],
+
+    // Chunks.
+    /// A client found a replica missing or damaged.
+    ReportBad {
+        chunk: ChunkId,
+        epoch: Epoch,
+        node: NodeId,
+        reason: String,
+    } = 4,
     /// Asks for the stripe of a chunk that the client may read but cannot. Answered with `Stripe`.
     LocateStripe {
         capability: Capability,
-    },
-    /// Replaces the session's space reservation. Answered with `Space`.
-    ReserveSpace {
-        session: SessionId,
-        request: SpaceRequest,
-    },
-    /// Repeated until an administrator has acknowledged the losses. Answered with `LossesAcknowledged`.
-    ReportLoss {
-        session: SessionId,
-        report: LossReport,
-    },
-    /// As `Mutate`, or with `life` as `WatchedMutate`, for a Hadoop client. A successful reply is recorded under `call`.
-    HadoopMutate {
-        id: RequestId,
-        acked_below: u64,
-        caller: Caller,
-        op: Op,
-        life: Option<u64>,
-        call: Option<CallAttempt>,
-    },
-    /// Fences the earlier attempts at a call. Answered with `Mutated` if one has a recorded reply, and otherwise with `Done`.
-    ResumeCall {
-        session: SessionId,
-        call: CallAttempt,
-    },
+    } = 15,
+    /// Reply: `ServiceReply::Compression`.
+    Compression(compression::CompressionRequest) = [256, 0, 14],
+
+    // Snapshots, the change feed and quotas.
     /// Snapshots of directories, diffs and the change feed. Answered with `History`.
     History {
         session: SessionId,
         caller: Caller,
         request: Box<HistoryRequest>,
-    },
+    } = 20,
+    /// Reply: `ServiceReply::Protection`.
+    Protection {
+        request: protection::ProtectionRequest,
+        caller: Caller,
+    } = [256, 0, 12],
+    /// A page of the whole change feed with its authors. Without a cursor it is the oldest. Reply: `ServiceReply::Blame`.
+    Blame {
+        from: Option<history::Cursor>,
+    } = [256, 0, 13],
+    /// Reply: `ServiceReply::Quota`.
+    Quota {
+        session: SessionId,
+        caller: Caller,
+        request: quotas::QuotaRequest,
+    } = [256, 0, 3],
+
+    // Keys.
+    /// To group 0: records a key for one user, with that user's supplementary groups. Reply: `Done`.
+    RegisterUserKey {
+        key: Box<keys::KeyInfo>,
+        groups: Vec<u32>,
+    } = [256, 0, 30],
+    /// A restricted key can ask only about itself. Reply: `ServiceReply::KeyGroups`.
+    KeyGroups {
+        key: NodeId,
+    } = [256, 0, 31],
+    /// Lets a subtree key reach the snapshots, trash and changes from before its creation. Reply: `Done`.
+    OpenHistory {
+        key: NodeId,
+    } = [256, 0, 4],
+    /// Reply: `ServiceReply::ConfirmedKeys`.
+    ConfirmedKeys = [256, 0, 23],
+    /// To group 0: enables keys that a full restore has disabled. Reply: `Done`.
+    ConfirmKeys(confirmation::ConfirmedKeys) = [256, 0, 24],
+
+    // Metadata groups.
+    /// Reply: `ServiceReply::Groups`.
+    Groups(groups::GroupsRequest) = [256, 0, 15],
+    /// Reply: `ServiceReply::Junctions`.
+    Junctions(junctions::JunctionRequest) = [256, 0, 17],
+    /// Reply: `ServiceReply::Migration`.
+    Migration(migration::MigrationRequest) = [256, 0, 26],
+
+    // Administration and diagnosis.
+    Admin(admin::AdminRequest) = 6,
+    /// Runs steps of `fsck /`, and starts no further one after `budget_ms`. Reply: `ServiceReply::Checked`.
+    Check {
+        from: u32,
+        budget_ms: u32,
+    } = [256, 0, 16],
+    /// Reply: `ServiceReply::Time`.
+    Time = [256, 0, 11],
+    /// Reply: `ServiceReply::DiskSpace`.
+    DiskSpace = [256, 0, 33],
+    /// The processes that the leader has recently refused. Reply: `ServiceReply::Duplicates`.
+    Duplicates = [256, 0, 20],
+    /// Reply: `ServiceReply::Paths`.
+    Paths(reachability::PathRequest) = [256, 0, 19],
+
+    // From datanodes.
+    Node(node::NodeRequest) = 5,
+    /// Asks any namenode of a formed cluster. Reply: `ServiceReply::Forming`.
+    Forming = [256, 0, 0],
+    /// A datanode reports the backup that it remembers, and an administrator none. Reply: `ServiceReply::NewestBackup`.
+    NewestBackup {
+        known: Option<backup::KnownBackup>,
+    } = [256, 0, 2],
+    /// A datanode's list of revoked certificates, which a leader in safe mode adds to its own. Reply: `Done`.
+    KnownRevocations(Vec<NodeId>) = [256, 0, 1],
+    /// A datanode gives its copy of the confirmed keys to a new leader of group 0. Reply: `Done`.
+    KnownConfirmations(confirmation::ConfirmedKeys) = [256, 0, 29],
+    /// A datanode sends the path of each volume with a name for its file system. Only volumes that share their space have
+    /// the same name. Reply: `Done`.
+    FileSystems(Vec<(String, String)>) = [256, 0, 32],
+    /// From a datanode. Reply: `Done`.
+    LeftRecords(session_journal::LeftRecords) = [256, 0, 10],
+    /// A datanode asks whether it may serve a chunk to the datanode `reader`. Reply: `Done`, or the error `Forbidden`.
+    MayRead {
+        reader: NodeId,
+        chunk: ChunkId,
+    } = [256, 0, 25],
+    /// A datanode asks whether a leader has signed this capability of a restricted key. Reply: `Done`, or the error
+    /// `Forbidden` or `CapabilityExpired`.
+    VerifyCapability(Capability) = [256, 0, 27],
+    /// The same for a ticket that the restricted key `holder` has presented.
+    VerifyTicket {
+        holder: NodeId,
+        ticket: StripeTicket,
+    } = [256, 0, 28],
+}
+
+fn enclosed_request<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<MetaRequest>, D::Error> {
+    thread_local!(static WITHIN: Cell<bool> = const { Cell::new(false) });
+    tags::read_unnested(&WITHIN, "requests", deserializer)
 }
 
 #[tagged(retired(8))]
@@ -842,6 +1001,16 @@ mod tests {
     fn steps(op: Op) -> Op {
         let caller = Caller { uid: 0, gid: 0, groups: Vec::new() };
         Op::Sequence { steps: vec![Step { at: Timestamp::default(), caller, inode: None, op }] }
+    }
+
+    #[test]
+    fn a_request_cannot_enclose_one_that_encloses_another() {
+        let partial = |request| MetaRequest::PartialQuery { request: Box::new(request) };
+        let qualified = |request| MetaRequest::Qualified { qualifier: Qualifier::Leased, request: Box::new(request) };
+        let decodes = |request| codec::decode::<MetaRequest>(&codec::encode(&request).unwrap()).is_ok();
+        assert!(!decodes(partial(partial(MetaRequest::Time))));
+        assert!(!decodes(qualified(partial(MetaRequest::Time))));
+        assert!(decodes(qualified(MetaRequest::Time)));
     }
 
     #[test]

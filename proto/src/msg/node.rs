@@ -310,3 +310,14 @@ pub struct ReplicaReport {
     pub len: u32,
     pub sealed: bool,
 }
+
+/// Tells apart the clusters that were formed with the same keys, and so have the same ID. Backups keep it.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Forming {
+    /// The creation time of the root directory. Only equality matters.
+    pub at: Timestamp,
+    /// Datanodes older than version 0.4.0 may have stored chunks without recording `at`.
+    pub is_upgraded: bool,
+    /// Rules 7 or later are in force, so no release that omits the record of `at` can run the cluster any more.
+    pub is_finalized: bool,
+}

@@ -1,4 +1,4 @@
-//! Locks and holds on snapshots and files. `AddedRequest::Protection` carries the requests. See CONSISTENCY.md, 15.7.
+//! Locks and holds on snapshots and files. `MetaRequest::Protection` carries the requests. See CONSISTENCY.md, 15.7.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Requests about quotas and snapshots. `AddedRequest::Quota` carries them. See CONSISTENCY.md, sections 14.1 and 14.2.
+//! Requests about quotas and snapshots. `MetaRequest::Quota` carries them. See CONSISTENCY.md, sections 14.1 and 14.2.
 
 use serde::{Deserialize, Serialize};
 

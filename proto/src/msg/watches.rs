@@ -2,10 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::meta::{MetaReply, MetaRequest, Revocation};
+use super::meta::{MetaReply, Revocation};
 use crate::{Attr, InodeId, Name};
 
-/// From the leader, on a stream that `AddedRequest::WatchStream` has opened. The client answers with a `RevocationDone`.
+/// From the leader, on a stream that `MetaRequest::WatchStream` has opened. The client answers with a `RevocationDone`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Invalidation {
     /// Of its `inodes`, the client also drops the permissions and the names of the subdirectories.
@@ -25,10 +25,6 @@ impl From<Revocation> for Invalidation {
         Invalidation { revocation, entries: Vec::new(), moved: Vec::new(), lock_waiters: 0, inquiry: None }
     }
 }
-
-/// A `WatchedQuery` whose sender accepts a lease on a part of the answer.
-#[derive(Clone, Serialize, Deserialize, Debug)]
-pub struct PartialQuery(pub MetaRequest);
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
 pub struct PartialReply {

@@ -2,15 +2,15 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use dfs_proto::msg::added::{AddedReply, AddedRequest};
 pub use dfs_proto::msg::blame::{Author, AuthoredChange};
+use dfs_proto::msg::calls;
 use dfs_proto::msg::history::{Cursor, Snapshot};
 use dfs_proto::{ErrorKind, NodeId, SessionId};
 
 pub use super::feed::records::Meaning;
-use crate::api::added::ask_leader;
 use crate::api::dfs::Dfs;
-use crate::error::{Result, unexpected_answer};
+use crate::api::leader::ask_leader;
+use crate::error::Result;
 
 /// A feed at its size limit drops its oldest records while they are read. The reader then continues at the new start.
 const RESTARTS_MAX: usize = 16;
@@ -74,13 +74,12 @@ impl Blame {
     /// `NotSupported` while the feed is off, and `Stale` if it keeps dropping records faster than they can be read.
     pub async fn next(&mut self) -> Result<Option<(Vec<AuthoredChange>, bool)>> {
         while let Some(from) = self.position {
-            match ask_leader(&self.dfs, AddedRequest::Blame { from }).await {
-                Ok(AddedReply::Blame(mut page)) => {
+            match ask_leader(&self.dfs, calls::Blame { from }).await {
+                Ok(mut page) => {
                     self.position = page.next.map(Some);
                     page.list.iter_mut().for_each(|change| self.complete(change));
                     return Ok(Some((page.list, from.is_none())));
                 }
-                Ok(_) => return Err(unexpected_answer("Blame")),
                 Err(error) if error.kind == ErrorKind::Stale && self.restarts < RESTARTS_MAX => {
                     (self.position, self.restarts) = (Some(None), self.restarts + 1);
                 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dfs_proto::msg::added::{AddedReply, AddedRequest};
+use dfs_proto::msg::calls;
 use dfs_proto::msg::gateway::FilePermissions;
 pub use dfs_proto::msg::protection::{
     FILES_MAX, FileChange, FileProtection, LEGAL_HOLD, LockedCopy, MIRROR_HOLD, Protection, ProtectionChange,
@@ -143,7 +143,6 @@ async fn ask(dfs: &Dfs, caller: &Caller, request: ProtectionRequest) -> Result<P
     let may_span =
         matches!(&request, ProtectionRequest::Change(change) if !matches!(change, ProtectionChange::File { .. }));
     let attempt = if may_span { dfs.spanning_attempt(ATTEMPT).await? } else { ATTEMPT };
-    let request = AddedRequest::Protection { request, caller: caller.clone() };
-    let reply = dfs.client.group.call(&request, attempt, dfs.client.deadline()).await?;
-    expect_reply!(reply, AddedReply::Protection(reply) => reply, "Protection")
+    let request = calls::Protection { request, caller: caller.clone() };
+    Ok(dfs.client.group.call(&request, attempt, dfs.client.deadline()).await?)
 }

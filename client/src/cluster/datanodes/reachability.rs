@@ -5,7 +5,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dfs_proto::NodeId;
-use dfs_proto::msg::added::{AddedReply, AddedRequest};
 use dfs_proto::msg::reachability::{PathReply, PathRequest};
 use dfs_rpc::{Endpoint, Target, other_addresses};
 use futures::StreamExt;
@@ -65,7 +64,7 @@ impl Reachability {
         sleep(SLOW).await;
         while has_reported || !self.is_connected(node) {
             let mut replies = self.ask(&PathRequest::Addresses(Some(node))).filter_map(std::future::ready);
-            let Some(AddedReply::Paths(PathReply::Addresses(mut listed))) = replies.next().await else { return };
+            let Some(PathReply::Addresses(mut listed)) = replies.next().await else { return };
             drop(replies);
             let Some((_, addrs)) = listed.pop() else { return };
             other_addresses::learn(endpoint.identity().cluster, node, addrs);
@@ -83,9 +82,9 @@ impl Reachability {
     }
 
     /// Asks the last known leader of each group once.
-    fn ask(&self, request: &PathRequest) -> FuturesUnordered<impl Future<Output = Option<AddedReply>> + use<>> {
+    fn ask(&self, request: &PathRequest) -> FuturesUnordered<impl Future<Output = Option<PathReply>> + use<>> {
         let ask = |group: Arc<Group>| {
-            let request = AddedRequest::Paths(request.clone());
+            let request = request.clone();
             async move { group.attempt(group.leader(), &request, REQUEST).await.ok() }
         };
         self.groups.lock().iter().filter_map(Weak::upgrade).map(ask).collect()

@@ -2,9 +2,9 @@
 
 use std::sync::{Arc, Weak};
 
-use dfs_proto::msg::added::{AddedReply, AddedRequest, Call};
+use dfs_proto::msg::calls::ServiceReply;
 use dfs_proto::msg::clients::Inquiry;
-use dfs_proto::msg::meta::{Revocation, RevocationDone};
+use dfs_proto::msg::meta::{MetaRequest, Revocation, RevocationDone};
 use dfs_proto::msg::watches::Invalidation;
 use dfs_proto::{SessionId, WireError};
 use dfs_rpc::{Connection, RecvStream, RpcError, SendStream};
@@ -72,9 +72,9 @@ async fn watch_once(client: &Weak<Client>, group: &Group, watch: &Watch, session
 
 async fn open(connection: &Connection, session: SessionId) -> Result<(Life, SendStream, RecvStream), RpcError> {
     let (mut send, mut recv) = connection.open().await?;
-    send.send(&AddedRequest::WatchStream { session }.framed()).await?;
-    match recv.recv::<Result<AddedReply, WireError>>().await?.map_err(RpcError::Refused)? {
-        AddedReply::Watching { life } => Ok((Life { session, number: life }, send, recv)),
+    send.send(&MetaRequest::WatchStream { session }).await?;
+    match recv.recv::<Result<ServiceReply, WireError>>().await?.map_err(RpcError::Refused)? {
+        ServiceReply::Watching { life } => Ok((Life { session, number: life }, send, recv)),
         _ => Err(RpcError::Malformed("unexpected reply to WatchStream".into())),
     }
 }

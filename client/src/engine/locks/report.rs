@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use dfs_proto::msg::added::AddedRequest;
 use dfs_proto::msg::clients::{ClientsRequest, HOST_MAX, LOCKS_LISTED_MAX, LockReport, LockUser, PROGRAM_MAX};
 use dfs_proto::msg::meta::LockOwner;
 use dfs_proto::{InodeId, SessionId};
@@ -61,7 +60,7 @@ pub(crate) fn send_soon(client: &Arc<Client>, session: SessionId, only: Option<I
     let (client, stopped) = (client.clone(), client.stopped.clone());
     let send = async move {
         let report = compose(&client, session, only).await;
-        let request = AddedRequest::Clients(ClientsRequest::ReportLocks { session, report });
+        let request = ClientsRequest::ReportLocks { session, report };
         if let Err(failed) = client.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await {
             debug!(error = %failed.error, "failed to report the users of locks");
         }

@@ -4,7 +4,8 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use dfs_proto::msg::added::{AddedReply, AddedRequest};
+use dfs_proto::msg::calls;
+use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::msg::mounts::MountState;
 use dfs_proto::{ErrorKind, SessionId};
 use dfs_rpc::Moment;
@@ -14,7 +15,7 @@ use tracing::debug;
 use crate::cluster::leader::ATTEMPT;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
-use crate::error::{Result, unexpected_answer};
+use crate::error::Result;
 
 const TICK: Duration = Duration::from_millis(500);
 
@@ -57,10 +58,10 @@ struct State {
 }
 
 impl State {
-    fn report(&mut self, session: SessionId, is_idle: bool) -> AddedRequest {
+    fn report(&mut self, session: SessionId, is_idle: bool) -> MountState {
         let since_boot = Moment::now().since(Moment::from_boot(Duration::ZERO));
         self.number = (self.number + 1).max(since_boot.as_nanos() as u64);
-        AddedRequest::MountState(MountState { session, number: self.number, idle_in: is_idle.then_some(self.term) })
+        MountState { session, number: self.number, idle_in: is_idle.then_some(self.term) }
     }
 }
 
@@ -182,7 +183,7 @@ async fn report_idle(client: &Arc<Client>) {
             state.report(session, true)
         };
         match client.group.call(&request, PATIENCE, Deadline::after(PATIENCE)).await {
-            Ok(AddedReply::Term(term)) if std::mem::replace(&mut activity.state.lock().term, term) != term => {}
+            Ok(term) if std::mem::replace(&mut activity.state.lock().term, term) != term => {}
             Ok(_) => return,
             Err(failed) => return debug!(error = %failed.error, "failed to report that the mount is idle"),
         }
@@ -229,7 +230,7 @@ pub(crate) async fn settle(client: &Arc<Client>) {
             return;
         }
         let settled =
-            client.group.call(&AddedRequest::SettleMount { session }, PATIENCE, Deadline::after(PATIENCE)).await;
+            client.group.call(&MetaRequest::SettleMount { session }, PATIENCE, Deadline::after(PATIENCE)).await;
         if settled.is_err_and(|failed| failed.error.kind.retryable()) {
             return;
         }
@@ -238,9 +239,5 @@ pub(crate) async fn settle(client: &Arc<Client>) {
 }
 
 pub(crate) async fn count_unsettled(client: &Client) -> Result<u32> {
-    match client.group.call(&AddedRequest::UnsettledMounts, ATTEMPT, client.deadline()).await {
-        Ok(AddedReply::UnsettledMounts(count)) => Ok(count),
-        Ok(_) => Err(unexpected_answer("UnsettledMounts")),
-        Err(failed) => Err(failed.error),
-    }
+    Ok(client.group.call(&calls::UnsettledMounts, ATTEMPT, client.deadline()).await?)
 }

@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::backup::{BackupReply, BackupRequest};
-use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::{ErrorKind, InodeId, SessionId};
 use tracing::{info, warn};
 
@@ -38,10 +36,6 @@ impl Drop for Replaying {
     fn drop(&mut self) {
         self.0.losses.replays.send_modify(|count| *count -= 1);
     }
-}
-
-fn is_recovering(reply: &AdminReply) -> bool {
-    matches!(reply, AdminReply::Backup(BackupReply::SafeMode(Some(state))) if state.backup.is_empty())
 }
 
 /// Programs get `EIO` for a change that a replay has lost, whatever the cause.
@@ -110,11 +104,11 @@ impl Client {
     /// Waits while the cluster is in the safe mode that follows a lost quorum. It does not wait after the restore of a
     /// backup, because the pending changes belong to a later state of the files.
     pub(super) async fn await_recovered_cluster(&self) {
-        let request = MetaRequest::Admin(AdminRequest::Backup(BackupRequest::SafeMode));
+        let request = BackupRequest::SafeMode;
         let mut has_warned = false;
         while !self.stopped.is_cancelled() {
             match self.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await {
-                Ok(MetaReply::Admin(reply)) if is_recovering(&reply) => {
+                Ok(BackupReply::SafeMode(Some(state))) if state.backup.is_empty() => {
                     if !std::mem::replace(&mut has_warned, true) {
                         warn!("the mount has pending changes, so its calls wait until the cluster leaves safe mode");
                     }

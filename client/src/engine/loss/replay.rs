@@ -8,8 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use dfs_proto::attr::mode_bits::SET_ID_BITS;
 use dfs_proto::limits::SEQUENCE_MAX;
-use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::meta::{Answer, Op, OpReply, Query, RenameMode, Step};
+use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, SessionId};
 
 use super::Unsaved;

@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
-use dfs_proto::msg::added::{AddedReply, AddedRequest};
+use dfs_proto::msg::calls;
+use dfs_proto::msg::calls::PartialQuery;
 use dfs_proto::msg::meta::{Answer, MetaRequest, OpenedFile, Query};
-use dfs_proto::msg::watches::{PartialQuery, PartialReply};
+use dfs_proto::msg::watches::PartialReply;
 use dfs_proto::{Attr, Caller, FileKind};
 
 use crate::cluster::leader::{ATTEMPT, CallError};
@@ -13,7 +14,6 @@ use crate::deadline::Deadline;
 use crate::engine::cache::Asked;
 use crate::engine::client::Client;
 use crate::engine::tokens::BeforeOpen;
-use crate::error::unexpected_answer;
 
 /// The open in the reply to a `LookupAndOpen`, and the client's state from before the request.
 pub(crate) struct LookupOpen {
@@ -62,7 +62,7 @@ impl Client {
             && self.cached_opens.opens_with_lookup()
         {
             let tokens = self.tokens.before_open(self.group.leader());
-            let both = AddedRequest::LookupAndOpen {
+            let both = calls::LookupAndOpen {
                 session: *session,
                 life: *life,
                 caller: caller.clone(),
@@ -74,12 +74,8 @@ impl Client {
             if !reply.as_ref().is_err_and(|failed| failed.unknown) {
                 unanswered.answered();
             }
-            return match reply? {
-                AddedReply::LookedUp { lookup, opened } => {
-                    Ok((*lookup, Some(LookupOpen { file: opened, reports, tokens })))
-                }
-                _ => Err(CallError { error: unexpected_answer("LookupAndOpen"), unknown: false }),
-            };
+            let (lookup, file) = reply?;
+            return Ok((lookup, Some(LookupOpen { file, reports, tokens })));
         }
         Ok((self.group.call(&PartialQuery(request), ATTEMPT, deadline).await?, None))
     }

@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use dfs_proto::limits::{OPENS_PAGE_MAX, OPENS_PER_SESSION_MAX};
-use dfs_proto::msg::added::{AddedReply, AddedRequest};
 use dfs_proto::msg::migration::{MigrationReply, MigrationRequest};
 use dfs_proto::{Caller, InodeId, SessionId};
 use parking_lot::Mutex;
@@ -62,15 +61,15 @@ impl Client {
     async fn report_readers(&self, session: SessionId) -> Result<()> {
         let mut after = None;
         for _ in 0..OPENS_PER_SESSION_MAX.div_ceil(OPENS_PAGE_MAX) {
-            let request = AddedRequest::Migration(MigrationRequest::ListWriters { session, after });
+            let request = MigrationRequest::ListWriters { session, after };
             let reply = self.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await?;
-            let AddedReply::Migration(MigrationReply::Writers { version, mut inodes }) = reply else {
+            let MigrationReply::Writers { version, mut inodes } = reply else {
                 return Err(unexpected_answer("ListWriters"));
             };
             after = inodes.get(OPENS_PAGE_MAX - 1).copied();
             inodes.retain(|inode| self.mark_if_only_read(*inode));
             if !inodes.is_empty() {
-                let request = AddedRequest::Migration(MigrationRequest::ReportReaders { session, version, inodes });
+                let request = MigrationRequest::ReportReaders { session, version, inodes };
                 self.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await?;
             }
             if after.is_none() {

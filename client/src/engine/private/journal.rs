@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::limits::SEQUENCE_MAX;
-use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::blame::root_for_writers;
 use dfs_proto::msg::junctions::{FLUSH_VALID_S, SPANNING_FLUSHES};
 use dfs_proto::msg::meta::{Op, OpReply, Step};
+use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::msg::session_journal::{FIRST_RECORD, PENDING_BYTES_MAX};
 use dfs_proto::{ErrorKind, SessionId, codec};
 use parking_lot::Mutex;

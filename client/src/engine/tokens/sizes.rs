@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dfs_proto::msg::added::AddedRequest;
+use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::msg::tokens::FromMount;
 use dfs_proto::release::PREVIOUS_RULES;
 use dfs_proto::{ErrorKind, InodeId};
@@ -24,7 +24,7 @@ const _: () = assert!(ANNOUNCEMENT_RULES > PREVIOUS_RULES);
 pub(crate) async fn announce(client: &Client, inode: InodeId) -> Result<()> {
     let is_alone = client.rights.with(|table| table.is_alone(inode, Instant::now())) || client.private.holds(inode);
     let Some(session) = client.sessions.current().filter(|_| !is_alone) else { return Ok(()) };
-    let request = AddedRequest::AnnounceSize { session: session.id(), inode };
+    let request = MetaRequest::AnnounceSize { session: session.id(), inode };
     match Box::pin(client.group.call(&request, ATTEMPT, Deadline::after(SIZES_WAIT))).await {
         Err(failed) if failed.error.kind != ErrorKind::NotSupported => Err(failed.error),
         _ => Ok(()),

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
-use dfs_proto::msg::added::{AddedReply, AddedRequest, Call};
+use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::msg::tokens::{ALIVE_INTERVAL, CLAIMS_MAX, Claim, FromMount, ToMount, TokenMode};
 use dfs_proto::{ErrorKind, InodeId, SessionId, WireError};
 use dfs_rpc::{RecvStream, RpcError, SendStream};
@@ -47,7 +47,7 @@ pub(crate) async fn claim(client: &Client, session: SessionId, inodes: &[InodeId
     for page in inodes.chunks(CLAIMS_MAX) {
         let present = page.iter().filter(|inode| inode.snapshot().is_none());
         let claims = present.map(|inode| claim_of(client, session, *inode)).collect();
-        let request = AddedRequest::ClaimTokens { session, claims };
+        let request = MetaRequest::ClaimTokens { session, claims };
         client.group.call(&request, ATTEMPT, deadline).await.map_err(|failed| failed.error)?;
     }
     Ok(())
@@ -136,7 +136,7 @@ fn upgrade(weak: &Weak<Client>) -> Result<Arc<Client>> {
 }
 
 async fn find_leader(client: &Arc<Client>, session: SessionId) -> Result<()> {
-    let request = AddedRequest::ClaimTokens { session, claims: Vec::new() };
+    let request = MetaRequest::ClaimTokens { session, claims: Vec::new() };
     let found = client.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await;
     if found.as_ref().is_err_and(|failed| failed.error.kind == ErrorKind::SessionExpired) {
         client.session_expired(session);
@@ -147,8 +147,8 @@ async fn find_leader(client: &Arc<Client>, session: SessionId) -> Result<()> {
 async fn open(client: &Client, session: SessionId) -> std::result::Result<(usize, SendStream, RecvStream), RpcError> {
     let (leader, connection) = client.group.leader_connection().await?;
     let (mut send, mut recv) = connection.open().await?;
-    send.send(&AddedRequest::TokenStream { session }.framed()).await?;
-    recv.recv::<std::result::Result<AddedReply, WireError>>().await?.map_err(RpcError::Refused)?;
+    send.send(&MetaRequest::TokenStream { session }).await?;
+    recv.recv::<std::result::Result<MetaReply, WireError>>().await?.map_err(RpcError::Refused)?;
     Ok((leader, send, recv))
 }
 

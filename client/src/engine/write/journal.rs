@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::meta::{Op, OpReply};
+use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::{InodeId, Note};
 use tokio::time::Instant;
 use tracing::debug;

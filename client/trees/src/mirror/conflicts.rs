@@ -2,8 +2,8 @@
 
 use dfs_client::Result;
 use dfs_proto::SetAttr;
-use dfs_proto::msg::added::{Qualifier, Tracking};
 use dfs_proto::msg::meta::Op;
+use dfs_proto::msg::qualifier::{Qualifier, Tracking};
 
 use super::{Mirror, ROOT, Site};
 

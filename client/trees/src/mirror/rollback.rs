@@ -2,7 +2,7 @@
 
 use dfs_client::Result;
 use dfs_client::files::reserved::Purpose;
-use dfs_proto::msg::added::Tracking;
+use dfs_proto::msg::qualifier::Tracking;
 
 use super::ROOT;
 use super::apply::apply;

@@ -1,7 +1,7 @@
 //! Volumes that move to another datanode.
 
 use dfs_proto::Timestamp;
-use dfs_proto::msg::added::Forming;
+use dfs_proto::msg::node::Forming;
 
 use super::*;
 

@@ -1,7 +1,7 @@
 //! Dispatches commands. What each does is in its own file under `ops`.
 
-use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::meta::{Op, OpReply};
+use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::tags::Tagged;
 use dfs_proto::{Caller, ErrorKind, InodeId, NodeId, RequestId, SessionId, Timestamp, WireError};
 

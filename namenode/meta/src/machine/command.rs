@@ -4,13 +4,13 @@ use std::net::SocketAddr;
 
 use dfs_proto::class::Class;
 use dfs_proto::erasure::Scheme;
-use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::admin::{Balance, Duty, Trash};
 use dfs_proto::msg::hadoop::CallAttempt;
 use dfs_proto::msg::history::SnapshotChange;
 use dfs_proto::msg::keys::{KeyInfo, Renewal};
 use dfs_proto::msg::meta::{Op, OpReply, SessionGrant};
 use dfs_proto::msg::node::Piece;
+use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::settings::Setting;
 use dfs_proto::tags::tagged;
 use dfs_proto::{

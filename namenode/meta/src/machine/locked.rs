@@ -3,9 +3,9 @@
 //! The matches of `admit`, `check_targets` and `admit_command` have no wildcard arm, so a new operation, qualifier or
 //! command does not compile until it has a rule.
 
-use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::gateway::LeaseChange;
 use dfs_proto::msg::meta::{FileCommit, Op, RenameMode};
+use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::xattr::ACCESS_ACL;
 use dfs_proto::{ErrorKind, InodeId, Name, SessionId, SetAttr, XattrName, XattrValue};
 

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use dfs_proto::msg::added::Tracking;
 use dfs_proto::msg::meta::{Op, OpReply};
+use dfs_proto::msg::qualifier::Tracking;
 use dfs_proto::{ErrorKind, InodeId, NodeId, SessionId, SetAttr, SetTime, XattrName};
 
 use crate::machine::apply::Client;

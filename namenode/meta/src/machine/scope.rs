@@ -15,7 +15,7 @@ pub mod screen;
 
 use std::borrow::Cow;
 
-use dfs_proto::msg::added::map_caller;
+use dfs_proto::msg::keys::map_caller;
 use dfs_proto::msg::keys::{Scope, Users, is_restricted};
 use dfs_proto::msg::meta::{Answer, FileCommit, Op, Query};
 use dfs_proto::{Caller, ErrorKind, FileKind, Grant, InodeId, Name, NodeId, SessionId, WireError, XattrName};

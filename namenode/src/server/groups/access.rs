@@ -27,7 +27,7 @@ const REBIND_WAIT: Duration = Duration::from_secs(7);
 const REBIND_POLL: Duration = Duration::from_millis(100);
 
 async fn inquire(namenode: &Namenode, leader: &Contact) -> Result<AccessReport, WireError> {
-    match spread::ask(namenode, leader, GroupsRequest::InquireAccess, PATIENCE).await? {
+    match spread::call(namenode, leader, GroupsRequest::InquireAccess, PATIENCE).await? {
         GroupsReply::Access(report) => decode(&report),
         _ => Err(spread::unexpected()),
     }

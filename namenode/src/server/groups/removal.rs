@@ -6,7 +6,6 @@ use std::time::Duration;
 use dfs_meta::inspect::junctions;
 use dfs_meta::machine::groups::GroupsCommand;
 use dfs_meta::state::rows::groups::{list, removed};
-use dfs_proto::msg::added::AddedRequest;
 use dfs_proto::msg::groups::{GroupEntry, GroupsRequest};
 use dfs_proto::{ErrorKind, WireError};
 use tracing::info;
@@ -38,7 +37,7 @@ pub async fn remove(namenode: &Arc<Namenode>, group: u8, accept_loss: bool) -> R
     // No junction or snapshot can reach the group between its vote and the command.
     let _turn = transactions::turn(namenode).await;
     if let Some(leader) = &leader {
-        let request = AddedRequest::Groups(GroupsRequest::MayRemove { accept_loss });
+        let request = GroupsRequest::MayRemove { accept_loss };
         let vote = spread::call(namenode, &leader.contact, request, VOTE_DEADLINE).await;
         vote.map_err(|error| transactions::repeatable(WireError::new(error.kind, format!("group {group}: {error}"))))?;
     }

@@ -1,16 +1,17 @@
 //! The requests of group 0's leader to the other groups. `consistency/groups.md`, section 18.4.
 
+use std::borrow::Borrow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_meta::machine::groups::{GroupsCommand, formed_again};
 use dfs_meta::state::rows;
 use dfs_planner::groups::{add_to_plan, admin_states, shared_items};
-use dfs_proto::msg::added::{AddedReply, AddedRequest, Call};
-use dfs_proto::msg::admin::{AdminReply, AdminRequest, DutyPlan};
+use dfs_proto::msg::admin::DutyPlan;
+use dfs_proto::msg::calls::Call;
 use dfs_proto::msg::group::{GroupReply, GroupRequest};
 use dfs_proto::msg::groups::{Contact, GroupEntry, GroupId, GroupsReply, GroupsRequest, SharedItem};
-use dfs_proto::msg::meta::{MetaReply, MetaRequest};
+use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::{ErrorKind, NodeId, Plane, Role, WireError, codec};
 use dfs_rpc::{RpcError, Target};
 use futures::future::{join_all, select_ok};
@@ -51,25 +52,13 @@ pub async fn call<C: Call>(
         (&namenode.groups.pool, Target { plane: Plane::Meta, role: Role::Namenode, node: to.node, addr: to.addr });
     let asked = async {
         let connection = pool.get(&target).await?;
-        dfs_rpc::ask(&connection, &request.framed()).await
+        dfs_rpc::unpack::<C>(dfs_rpc::ask::<MetaRequest, _>(&connection, request.request().borrow()).await?)
     };
     let answer = timeout(within, asked).await.unwrap_or_else(|_| {
         pool.forget(&target);
         Err(RpcError::Timeout(within.as_millis()))
     });
     answer.map_err(|error| error.to_wire())
-}
-
-pub async fn ask(
-    namenode: &Namenode,
-    to: &Contact,
-    request: GroupsRequest,
-    within: Duration,
-) -> Result<GroupsReply, WireError> {
-    match call(namenode, to, AddedRequest::Groups(request), within).await? {
-        AddedReply::Groups(reply) => Ok(reply),
-        _ => Err(unexpected()),
-    }
 }
 
 pub fn unexpected() -> WireError {
@@ -92,20 +81,18 @@ pub async fn probe(namenode: &Namenode, listed: &GroupEntry) -> Result<Leader, W
 }
 
 async fn probe_one(namenode: &Namenode, listed: &GroupEntry, mut contact: Contact) -> Result<Leader, WireError> {
-    let mut reply = ask(namenode, &contact, GroupsRequest::Probe, PROBE_DEADLINE).await;
+    let mut reply = call(namenode, &contact, GroupsRequest::Probe, PROBE_DEADLINE).await;
     // The leader can be a member that is newer than the list.
     if let Some(leader) = reply.as_ref().err().and_then(|error| error.leader).map(NodeId)
         && GroupId::of_namenode(leader) == listed.group()
         && listed.namenodes.iter().all(|known| known.node != leader)
     {
-        let show = MetaRequest::Admin(AdminRequest::Group(GroupRequest::Show));
-        let MetaReply::Admin(shown) = call(namenode, &contact, show, PROBE_DEADLINE).await? else {
+        let GroupReply::Members(status) = call(namenode, &contact, GroupRequest::Show, PROBE_DEADLINE).await? else {
             return Err(unexpected());
         };
-        let AdminReply::Group(GroupReply::Members(status)) = *shown else { return Err(unexpected()) };
         let member = status.members.into_iter().find(|member| member.node == leader).ok_or_else(unexpected)?;
         contact = Contact { node: leader, name: member.name, addr: member.addr };
-        reply = ask(namenode, &contact, GroupsRequest::Probe, PROBE_DEADLINE).await;
+        reply = call(namenode, &contact, GroupsRequest::Probe, PROBE_DEADLINE).await;
     }
     match reply? {
         GroupsReply::Probed { entry, ticket, digest } if entry.is_valid() && entry.group() == listed.group() => {
@@ -170,12 +157,12 @@ async fn send(namenode: &Arc<Namenode>, listed: &GroupEntry, change: Option<Chan
         pages.clear();
     }
     for items in pages {
-        ask(namenode, &contact, GroupsRequest::Copy { ticket, items, digest: None }, PAGE_DEADLINE).await?;
+        call(namenode, &contact, GroupsRequest::Copy { ticket, items, digest: None }, PAGE_DEADLINE).await?;
         ticket = ticket.wrapping_add(1);
     }
     namenode.groups.grants.lock().grant(listed.group(), prepared, Instant::now())?;
     let last = GroupsRequest::Copy { ticket, items: Vec::from_iter(select(states)), digest: Some(digest) };
-    match ask(namenode, &contact, last, PAGE_DEADLINE).await? {
+    match call(namenode, &contact, last, PAGE_DEADLINE).await? {
         GroupsReply::Copied { released } => Ok(released),
         _ => Err(unexpected()),
     }
@@ -219,7 +206,7 @@ pub fn not_in_force(error: WireError) -> WireError {
 pub async fn weigh(namenode: &Namenode, node: NodeId, plan: &mut DutyPlan) -> Result<(), WireError> {
     for entry in namenode.following_groups()? {
         let leader = patiently(entry.group(), || find_leader(namenode, &entry)).await?;
-        let reply = ask(namenode, &leader.contact, GroupsRequest::Weigh(node), ANSWER_DEADLINE).await;
+        let reply = call(namenode, &leader.contact, GroupsRequest::Weigh(node), ANSWER_DEADLINE).await;
         match reply.map_err(|error| failure(entry.group(), &error))? {
             GroupsReply::Weighed(Some(other)) => add_to_plan(plan, &entry, other),
             GroupsReply::Weighed(None) => {}
@@ -243,7 +230,7 @@ pub async fn require_revocable(namenode: &Namenode, id: NodeId) -> Result<(), Wi
             }
         } else if namenode.read(|view| rows::datanode(view, id))?.is_some() {
             let leader = patiently(group, || find_leader(namenode, &entry)).await?;
-            let reply = ask(namenode, &leader.contact, GroupsRequest::MayRevoke(id), PROBE_DEADLINE).await;
+            let reply = call(namenode, &leader.contact, GroupsRequest::MayRevoke(id), PROBE_DEADLINE).await;
             reply.map_err(|error| if error.kind.retryable() { failure(group, &error) } else { error })?;
         }
     }

@@ -34,11 +34,11 @@ pub fn was_issued(tls: &Tls, pem: &str, holder: NodeId) -> bool {
 /// Tells the leader, through `ask`, what this process's files hold, and returns what the leader has for it.
 pub async fn check_in<F>(tls: &Tls, revoked_digest: u64, ask: impl Fn(KeyRequest) -> F) -> Result<Updates, RpcError>
 where
-    F: Future<Output = Result<Option<KeyReply>, RpcError>>,
+    F: Future<Output = Result<KeyReply, RpcError>>,
 {
     let expires = tls.stored_expiry();
     match ask(KeyRequest::CheckIn { expires, revoked_digest, generations: generations(tls) }).await? {
-        Some(KeyReply::Updates(updates)) => Ok(updates),
+        KeyReply::Updates(updates) => Ok(updates),
         _ => Err(RpcError::Malformed("the reply is not about certificates".into())),
     }
 }

@@ -1,8 +1,7 @@
 use dfs_client::Dfs;
-use dfs_client::api::added::ask_leader;
 use dfs_client::api::groups::handle_at;
+use dfs_client::api::leader::ask_leader;
 use dfs_proto::InodeId;
-use dfs_proto::msg::added::{AddedReply, AddedRequest};
 use dfs_proto::msg::compression::{CompressionReply, CompressionRequest, Saving};
 use serde_json::json;
 
@@ -27,8 +26,8 @@ pub struct Args {
 
 /// `None` if the leader is too old, or the key is restricted.
 async fn saving(dfs: &Dfs) -> Option<Saving> {
-    match ask_leader(dfs, AddedRequest::Compression(CompressionRequest::Total)).await {
-        Ok(AddedReply::Compression(CompressionReply::Total(saving))) => Some(saving),
+    match ask_leader(dfs, CompressionRequest::Total).await {
+        Ok(CompressionReply::Total(saving)) => Some(saving),
         _ => None,
     }
 }

@@ -1,8 +1,8 @@
 //! The commit of a deletion. A lockable version loses its protection in the same command, so a refusal weakens nothing.
 
 use dfs_client::api::publish::publish_qualified;
-use dfs_client::proto::msg::added::Qualifier;
 use dfs_client::proto::msg::meta::Op;
+use dfs_client::proto::msg::qualifier::Qualifier;
 use dfs_client::{Caller, Condition, File, InodeId, Name, Result};
 
 use super::ROOT;

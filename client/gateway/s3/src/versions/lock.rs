@@ -4,8 +4,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dfs_client::api::fencing::qualified_in_session;
-use dfs_client::proto::msg::added::Qualifier;
 use dfs_client::proto::msg::meta::Op;
+use dfs_client::proto::msg::qualifier::Qualifier;
 use dfs_client::{
     Caller, ErrorKind, InodeId, LockClaim, LockMode, LockOwner, LockRange, LockSpace, Options, SessionId,
 };

@@ -12,9 +12,7 @@ use dfs_cli::layout::Layout;
 use dfs_cli::node_names::{self, NodeNames};
 use dfs_client::{ClusterConfig, Dfs, NodeAddr, Options};
 use dfs_console::{HealthInput, Reason, RefusedKeys, RulesWithKeys};
-use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::console::{ConsoleReply, ConsoleRequest};
-use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::{ErrorKind, NodeId, Plane, Role};
 use dfs_rpc::{Endpoint, RpcError, Target, Tls};
 use serde_json::json;
@@ -97,12 +95,9 @@ fn unexpected() -> RpcError {
 async fn ask(endpoint: &Endpoint, node: &NodeAddr) -> std::result::Result<ConsoleReply, RpcError> {
     let target = Target { plane: Plane::Meta, role: Role::Namenode, node: node.id, addr: node.addr };
     let connection = endpoint.connect(&target).await?;
-    let request = MetaRequest::Admin(AdminRequest::Console(ConsoleRequest::Login));
-    let reply = dfs_rpc::call(&connection, &request, DEADLINE).await;
+    let reply = dfs_rpc::call_namenode(&connection, &ConsoleRequest::Login, DEADLINE).await;
     connection.close();
-    let MetaReply::Admin(reply) = reply? else { return Err(unexpected()) };
-    let AdminReply::Console(reply) = *reply else { return Err(unexpected()) };
-    Ok(reply)
+    reply
 }
 
 /// The URL of a console that is bound to `bound`, on the namenode that clients reach at `namenode`.

@@ -18,9 +18,9 @@ use std::time::Duration;
 use dfs_cli::cluster_status::liveness_name;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::Timestamp;
-use dfs_proto::msg::added::{AddedReply, AddedRequest};
 use dfs_proto::msg::admin::{DatanodeStatus, Duty, Liveness, NamenodeDisk, Status};
 use dfs_proto::msg::backup::SafeMode;
+use dfs_proto::msg::calls;
 use dfs_proto::msg::group::GroupStatus;
 use dfs_proto::msg::stripes::StripeStatus;
 use dfs_proto::msg::upgrade::UpgradeStatus;
@@ -239,10 +239,7 @@ fn print(context: &Context, args: &Args, status: &Status, verdict: &Verdict) -> 
 
 /// As `capacity`, but a file system that several volumes share counts once. `None` if the leader does not answer.
 async fn ask_disk_space(dfs: &Dfs) -> Option<(u64, u64)> {
-    match tokio::time::timeout(DEADLINE, dfs_client::api::added::ask_leader(dfs, AddedRequest::DiskSpace)).await {
-        Ok(Ok(AddedReply::DiskSpace { total_bytes, free_bytes })) => Some((total_bytes, free_bytes)),
-        _ => None,
-    }
+    tokio::time::timeout(DEADLINE, dfs_client::api::leader::ask_leader(dfs, calls::DiskSpace)).await.ok()?.ok()
 }
 
 /// The size and the free space of the live datanodes' working volumes, each counted in full.

@@ -6,12 +6,12 @@ use dfs_cli::context::Context;
 use dfs_cli::error::{Failure, Result};
 use dfs_cli::node_names::NodeNames;
 use dfs_cli::units::{self, TypedDuration};
-use dfs_client::api::added::ask_leader;
 use dfs_client::api::groups::group_of;
+use dfs_client::api::leader::ask_leader;
 use dfs_client::{Dfs, Options};
-use dfs_proto::msg::added::{AddedReply, AddedRequest, KnownBackup};
 use dfs_proto::msg::admin::{Liveness, ProblemKind};
-use dfs_proto::msg::backup::SafeMode;
+use dfs_proto::msg::backup::{KnownBackup, SafeMode};
+use dfs_proto::msg::calls;
 use dfs_proto::{InodeId, NodeId};
 use serde_json::{Value, json};
 
@@ -164,10 +164,8 @@ async fn check_complete(dfs: &Dfs, state: &SafeMode, names: &NodeNames) -> Resul
 
 /// The backup that the datanodes know and the restored state lacks. Without a name it stands for a later restore.
 async fn lacking(dfs: &Dfs) -> Result<Option<KnownBackup>> {
-    match ask_leader(dfs, AddedRequest::NewestBackup(None)).await? {
-        AddedReply::NewestBackup { backup, in_safe_mode: true } => Ok(backup),
-        _ => Ok(None),
-    }
+    let (backup, in_safe_mode) = ask_leader(dfs, calls::NewestBackup { known: None }).await?;
+    Ok(backup.filter(|_| in_safe_mode))
 }
 
 /// Describes a newer backup than the restored one.

@@ -5,8 +5,9 @@ use std::time::Duration;
 use dfs_client::{ClusterConfig, Dfs, Options, XattrName};
 use dfs_cluster::Cluster;
 use dfs_cluster::fixture::Fixture;
-use dfs_proto::msg::added::{AddedRequest, Call};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
+use dfs_proto::msg::calls;
+use dfs_proto::msg::calls::Call;
 use dfs_proto::msg::listing::{KeyListing, KeyRange};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest, Op};
 use dfs_proto::msg::upgrade::UpgradeRequest;
@@ -30,7 +31,7 @@ fn ask_as_previous<C: Call>(cluster: &Cluster, request: &C) -> Result<C::Reply, 
         let tls = Tls::load(&config.tls).unwrap().posing_as_previous_release();
         let connection = Endpoint::client(&tls)?.connect(&target).await?;
         assert_eq!(connection.release(), Release::Previous);
-        dfs_rpc::call(&connection, &request.framed(), Duration::from_secs(30)).await
+        dfs_rpc::call_namenode(&connection, request, Duration::from_secs(30)).await
     })
 }
 
@@ -84,7 +85,7 @@ fn an_older_cluster_gets_the_features_of_the_previous_release_at_its_first_start
         cluster.run(["limit", "set", "--user", "1001", "--ops", "500"]).unwrap();
         create_key_with_groups(&cluster);
         assert_eq!(cluster.status().unwrap()["upgrade"]["finalized"], is_finalized);
-        assert_eq!(ask_as_previous(&cluster, &AddedRequest::DiskSpace).is_err(), is_finalized);
+        assert_eq!(ask_as_previous(&cluster, &calls::DiskSpace).is_err(), is_finalized);
     }
 }
 
@@ -104,7 +105,7 @@ fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
     let status = MetaRequest::Admin(AdminRequest::Upgrade(UpgradeRequest::Status));
     let Ok(MetaReply::Admin(reply)) = ask_as_previous(&cluster, &status) else { panic!("no status") };
     assert!(matches!(&*reply, AdminReply::Upgrade(status) if status.finalized), "{reply:?}");
-    ask_as_previous(&cluster, &AddedRequest::DiskSpace).unwrap();
+    ask_as_previous(&cluster, &calls::DiskSpace).unwrap();
     create_key_with_groups(&cluster);
     cluster.run(["limit", "set", "--user", "1001", "--ops", "500"]).unwrap();
     cluster.run(["locks"]).unwrap();
@@ -149,7 +150,7 @@ fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
     assert_eq!(cluster.run(["config", "get", "compress-after"]).unwrap().trim(), "1h");
     assert_eq!(keys(&cluster), listed_before);
     assert_eq!(cluster.run(["config", "get", "user-snapshots"]).unwrap().trim(), "off");
-    let added = ask_as_previous(&cluster, &AddedRequest::UnsettledMounts).unwrap_err();
+    let added = ask_as_previous(&cluster, &calls::UnsettledMounts).unwrap_err();
     for refusal in [ask_as_previous(&cluster, &open).unwrap_err(), added] {
         assert!(refusal.to_string().contains("too old for the cluster"), "{refusal}");
     }

@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use dfs_client::api::added::ask_leader;
 use dfs_client::api::junctions;
+use dfs_client::api::leader::ask_leader;
 use dfs_client::api::moved::has_moved;
 use dfs_client::{Caller, Dfs, ErrorKind, InodeId, OpenMode, SetAttr};
-use dfs_proto::msg::added::AddedRequest;
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::junctions::JunctionId;
 use dfs_proto::msg::migration::{MigrationRequest, Switch};
@@ -97,8 +96,7 @@ fn the_leader_switches_only_an_unchanged_tree_and_then_refuses_its_writers() {
         let (top, group) = (mkdir(dfs, InodeId::ROOT, "tree").await?, GroupId::new(1).unwrap());
         let copy = junctions::add(dfs, &ROOT, InodeId::ROOT, &name("copy"), group, 0o755, 0).await?.inode;
         let file = dfs.write_file(&ROOT, "/tree/file", "data".into()).await?.inode;
-        let ask =
-            async |request| ask_leader(dfs, AddedRequest::Migration(request)).await.map(drop).map_err(|it| it.kind);
+        let ask = async |request| ask_leader(dfs, request).await.map(drop).map_err(|it| it.kind);
         let seal = async |label| {
             ensure!(ask(MigrationRequest::Pause(top)).await.is_ok());
             until("the file is closed", async || Ok(ask(MigrationRequest::Seal(top)).await.is_ok())).await?;

@@ -7,11 +7,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use dfs_client::api::added::ask_leader;
 use dfs_client::api::junctions;
+use dfs_client::api::leader::ask_leader;
 use dfs_client::{Caller, Dfs, ErrorKind, InodeId, OpenMode};
 use dfs_proto::SnapshotId;
-use dfs_proto::msg::added::{AddedReply, AddedRequest};
 use dfs_proto::msg::admin::ProblemKind;
 use dfs_proto::msg::backup::BackupManifest;
 use dfs_proto::msg::groups::GroupId;
@@ -46,8 +45,8 @@ async fn spread(bed: &mut Bed, groups: u64, namenodes: u64) -> Result<Vec<InodeI
 
 async fn begin_backup(dfs: &Dfs, text: &str, groups: usize) -> Result<Vec<BackupManifest>> {
     let request = JunctionRequest::BeginBackup { name: text.into(), locations: vec!["memory".into(); groups] };
-    match ask_leader(dfs, AddedRequest::Junctions(request)).await? {
-        AddedReply::Junctions(JunctionReply::Begun(manifests)) => Ok(manifests),
+    match ask_leader(dfs, request).await? {
+        JunctionReply::Begun(manifests) => Ok(manifests),
         other => bail!("{other:?}"),
     }
 }
@@ -57,9 +56,8 @@ async fn begin_backup(dfs: &Dfs, text: &str, groups: usize) -> Result<Vec<Backup
 async fn require_agreement(bed: &Bed, witness: InodeId) -> Result<()> {
     let (first, second) = (bed.admin(0), bed.admin(1));
     until("the groups agree", async || {
-        let reply =
-            ask_leader(second, AddedRequest::Junctions(JunctionRequest::Targets { from: JunctionId(0) })).await?;
-        let AddedReply::Junctions(JunctionReply::Targets { mut list, .. }) = reply else { bail!("{reply:?}") };
+        let reply = ask_leader(second, JunctionRequest::Targets { from: JunctionId(0) }).await?;
+        let JunctionReply::Targets { mut list, .. } = reply else { bail!("{reply:?}") };
         list.retain(|target| !matches!(target.state, TargetState::Removed(_)));
         let mut stubs: Vec<_> = junctions::list(first).await?.iter().map(|it| (it.target, TargetState::Open)).collect();
         stubs.retain(|(target, _)| GroupId::of_inode(*target) == GroupId::of_inode(witness));

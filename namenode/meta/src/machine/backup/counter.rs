@@ -1,7 +1,7 @@
 //! The restore counter, which is the high bits of Raft terms and of backup numbers. `CONSISTENCY.md`, section 13.5.
 
 use dfs_proto::Timestamp;
-use dfs_proto::msg::added::KnownBackup;
+use dfs_proto::msg::backup::KnownBackup;
 
 use super::time_floor;
 

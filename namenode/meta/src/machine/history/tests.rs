@@ -548,7 +548,7 @@ fn a_restore_removes_only_the_s3_acl_and_only_for_a_writer() {
         let name = set_attribute(&mut rig, inode, text);
         rig.become_user(5, 5);
         let body = Box::new(rig.client(Op::RemoveXattr { inode, name }, Vec::new()));
-        let qualifier = dfs_proto::msg::added::Qualifier::Unshare { source };
+        let qualifier = dfs_proto::msg::qualifier::Qualifier::Unshare { source };
         assert_eq!(kind_of(rig.apply(Body::Qualified { qualifier, body })), refusal);
         assert_eq!(rig.attr(inode).xattrs.is_empty(), refusal.is_none());
     }

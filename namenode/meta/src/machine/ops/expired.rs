@@ -155,8 +155,8 @@ fn store(tx: &mut Tx<'_>, inode: InodeId, locks: Vec<ExpiredLock>) -> Result<(),
 #[cfg(test)]
 mod tests {
     use dfs_proto::NodeId;
-    use dfs_proto::msg::added::Qualifier;
     use dfs_proto::msg::meta::{LockMode, LockOwner, LockRange, NewNode, Op, OpReply};
+    use dfs_proto::msg::qualifier::Qualifier;
 
     use super::*;
     use crate::machine::command::{Body, Reply};

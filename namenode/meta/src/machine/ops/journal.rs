@@ -1,8 +1,8 @@
 //! File delegations and their journals: a session gets one, and the journal of an ended session becomes part of the file.
 
 use dfs_proto::limits::NOTED_RANGES_MAX;
-use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::meta::OpReply;
+use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::{Caller, ChunkId, ErrorKind, Extent, InodeId, NodeId, SessionId, Timestamp};
 
 use crate::machine::apply::Client;

@@ -2,9 +2,9 @@
 //! O_EXCL, the regular file that has the name already.
 
 use dfs_proto::limits::{PATH_MAX, REPLICATION_MAX};
-use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::gateway::NewFile;
 use dfs_proto::msg::meta::{NewNode, OpReply};
+use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::{Caller, ErrorKind, FileKind, Grant, InodeId, Name, XattrKinds};
 
 use crate::machine::apply::Client;

@@ -1,8 +1,8 @@
 //! The qualifiers `Marked` and `UnlessMarked`. An attribute tells the S3 gateway whether a directory is an object, so the
 //! gateway needs to set or check it in the command that creates or removes the directory.
 
-use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::meta::{Op, OpReply};
+use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::{ErrorKind, InodeId, Name, XattrMode, XattrName, XattrValue};
 
 use crate::machine::apply::{Client, operate};

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::gateway::{Condition, FilePermissions, NewFile};
 use dfs_proto::msg::meta::OpReply;
+use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::{Attr, ErrorKind, FileKind, Grant, InodeId, Name, XattrMode, XattrName, XattrValue};
 
 use crate::machine::apply::Client;

@@ -1,7 +1,7 @@
 //! Rename, as rename(2) and renameat2(2) of Linux have it: replacing, refusing to replace, exchanging.
 
-use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::meta::{OpReply, RenameMode};
+use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::trash::records::SKIP;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 

@@ -4,8 +4,8 @@
 //! The last step may commit the bytes of files that were closed during the sequence, so that names never arrive without them.
 
 use dfs_proto::limits::{GROUPS_MAX, SEQUENCE_MAX};
-use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::meta::{Op, OpReply, Step};
+use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::{ErrorKind, InodeId, SetAttr};
 
 use crate::machine::apply::{Client, perform};

@@ -1,8 +1,8 @@
 //! Replays the journal of a session whose client is gone. `CONSISTENCY.md`, section 17.
 
 use dfs_proto::limits::CHUNK_MAX;
-use dfs_proto::msg::added::Qualifier;
 use dfs_proto::msg::meta::Step;
+use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::{Caller, ChunkId, ErrorKind, SessionId};
 use serde::{Deserialize, Serialize};
 

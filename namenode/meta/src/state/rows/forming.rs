@@ -1,7 +1,7 @@
 //! Which forming of the cluster the rows belong to. `CONSISTENCY.md`, section 11.7.
 
 use dfs_proto::InodeId;
-use dfs_proto::msg::added::Forming;
+use dfs_proto::msg::node::Forming;
 use serde::{Deserialize, Serialize};
 
 use super::{get, inode, row, rules};

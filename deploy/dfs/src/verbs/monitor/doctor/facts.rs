@@ -14,13 +14,12 @@ use dfs_client::api::time::ClusterTime;
 use dfs_client::history::Snapshot;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_fuse::{Feature, Obstacle, trial_mount};
-use dfs_proto::msg::admin::{AdminReply, AdminRequest, Liveness};
+use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::data::{DataRequest, Manage, ManageReply};
 use dfs_proto::msg::diagnose::{DiagnoseReply, DiagnoseRequest, Probe, Protection};
-use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::refusals::Reason;
 use dfs_proto::{Caller, NodeId, Plane, Role};
-use dfs_rpc::{Connection, Endpoint, RpcError, Target, Tls, address, call, probe, since_1970};
+use dfs_rpc::{Connection, Endpoint, RpcError, Target, Tls, address, call, call_namenode, probe, since_1970};
 use dfs_trees::mirror::{Kind, Record};
 use futures::{StreamExt, stream};
 use tokio::time::Instant;
@@ -310,9 +309,8 @@ async fn ask_encryption(connection: &Connection) -> Option<Vec<(String, Protecti
         let reply = call(connection, &DataRequest::Manage(Manage::Encryption), probe::DISK_DEADLINE).await;
         return if let Ok(ManageReply::Encryption(found)) = reply { Some(found) } else { None };
     }
-    let request = MetaRequest::Admin(AdminRequest::Diagnose(DiagnoseRequest::Encryption));
-    let Ok(MetaReply::Admin(reply)) = call(connection, &request, probe::DISK_DEADLINE).await else { return None };
-    if let AdminReply::Diagnose(DiagnoseReply::Encryption(found)) = *reply { Some(found) } else { None }
+    let reply = call_namenode(connection, &DiagnoseRequest::Encryption, probe::DISK_DEADLINE).await;
+    if let Ok(DiagnoseReply::Encryption(found)) = reply { Some(found) } else { None }
 }
 
 async fn ask(connection: &Connection, disks: bool) -> std::result::Result<Probe, RpcError> {
@@ -323,13 +321,10 @@ async fn ask(connection: &Connection, disks: bool) -> std::result::Result<Probe,
         {
             return Ok(probe);
         }
-    } else {
-        let request = MetaRequest::Admin(AdminRequest::Diagnose(DiagnoseRequest::Probe { disks }));
-        if let MetaReply::Admin(reply) = call(connection, &request, deadline).await?
-            && let AdminReply::Diagnose(DiagnoseReply::Probe(probe)) = *reply
-        {
-            return Ok(probe);
-        }
+    } else if let DiagnoseReply::Probe(probe) =
+        call_namenode(connection, &DiagnoseRequest::Probe { disks }, deadline).await?
+    {
+        return Ok(probe);
     }
     Err(RpcError::Malformed("the reply is not a probe".into()))
 }

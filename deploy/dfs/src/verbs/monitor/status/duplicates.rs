@@ -3,15 +3,15 @@
 use dfs_cli::cluster_status::DEADLINE;
 use dfs_cli::node_names::NodeNames;
 use dfs_client::Dfs;
-use dfs_client::api::added::ask_leader;
-use dfs_proto::msg::added::{AddedReply, AddedRequest};
+use dfs_client::api::leader::ask_leader;
+use dfs_proto::msg::calls;
 use dfs_proto::msg::duplicates::Duplicate;
 
 use super::health::{Health, Reason, Word};
 
 pub async fn ask(dfs: &Dfs) -> Vec<Duplicate> {
-    match tokio::time::timeout(DEADLINE, ask_leader(dfs, AddedRequest::Duplicates)).await {
-        Ok(Ok(AddedReply::Duplicates(duplicates))) => duplicates,
+    match tokio::time::timeout(DEADLINE, ask_leader(dfs, calls::Duplicates)).await {
+        Ok(Ok(duplicates)) => duplicates,
         _ => Vec::new(),
     }
 }

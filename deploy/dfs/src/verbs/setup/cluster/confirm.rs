@@ -6,11 +6,11 @@ use dfs_cli::error::{Failure, Result};
 use dfs_cli::layout::Member;
 use dfs_cli::text::plural;
 use dfs_client::Dfs;
-use dfs_client::api::added::ask_leader;
+use dfs_client::api::leader::ask_leader;
 use dfs_proto::NodeId;
-use dfs_proto::msg::added::AddedRequest;
 use dfs_proto::msg::confirmation::ConfirmedKeys;
 use dfs_proto::msg::keys::is_restricted;
+use dfs_proto::msg::meta::MetaRequest;
 use serde_json::json;
 
 use crate::new_keys;
@@ -44,7 +44,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         };
         keys.nodes.cutoffs_ms.insert(*id, cutoff_ms);
     }
-    ask_leader(&dfs, AddedRequest::ConfirmKeys(keys)).await?;
+    ask_leader(&dfs, MetaRequest::ConfirmKeys(keys)).await?;
     let has_record = |id: NodeId| holders.iter().any(|it| it.info.id == id && !super::keys::is_forgotten(&it.info));
     for id in ids.iter().filter(|id| is_restricted(**id) && !has_record(**id)) {
         context.out.warning(format!(

@@ -15,12 +15,12 @@ use dfs_cli::table::Table;
 use dfs_cli::text::{escape, quote_path};
 use dfs_cli::units::{self, TypedDuration};
 use dfs_cli::users;
-use dfs_client::api::added::ask_leader;
 use dfs_client::api::keys::key_groups;
+use dfs_client::api::leader::ask_leader;
 use dfs_client::{ClusterConfig, Dfs, Options};
-use dfs_proto::msg::added::AddedRequest;
 use dfs_proto::msg::admin::{Duty, Liveness};
 use dfs_proto::msg::keys::{KEY_NAME_MAX, KeyInfo, Scope, Users, is_restricted};
+use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, NodeId, Role};
 use dfs_rpc::pki::{self, Authority, LIFETIME_MAX};
 use serde_json::{Value, json};
@@ -229,14 +229,14 @@ async fn scope(config: &ClusterConfig, args: &Access) -> Result<Scope> {
 
 async fn open_history(config: &ClusterConfig, key: NodeId) -> Result {
     let dfs = Dfs::connect(config, Options::default()).await?;
-    ask_leader(&dfs, AddedRequest::OpenHistory { key }).await?;
+    ask_leader(&dfs, MetaRequest::OpenHistory { key }).await?;
     Ok(())
 }
 
 /// Records a key for one user, with that user's supplementary groups.
 async fn record_with_groups(config: &ClusterConfig, info: &KeyInfo, groups: &[u32]) -> Result {
     let dfs = Dfs::connect(config, Options::default()).await.map_err(failure_to_record)?;
-    let request = AddedRequest::RegisterUserKey { key: Box::new(info.clone()), groups: groups.to_vec() };
+    let request = MetaRequest::RegisterUserKey { key: Box::new(info.clone()), groups: groups.to_vec() };
     ask_leader(&dfs, request).await.map(drop).map_err(failure_to_record)
 }
 

@@ -4,6 +4,8 @@
 use dfs_proto::msg::activity::{DatanodeReport, ReadReport};
 use dfs_proto::msg::admin::{AdminRequest, DutyChange};
 use dfs_proto::msg::backup::BackupRequest;
+use dfs_proto::msg::compression::CompressionRequest;
+use dfs_proto::msg::confirmation::ConfirmedKeys;
 use dfs_proto::msg::console::ConsoleRequest;
 use dfs_proto::msg::data::{ChunkRanges, DataRequest, Manage};
 use dfs_proto::msg::delegation::{DelegationRequest, EarlierFiles};
@@ -95,12 +97,12 @@ macro_rules! rows {
     (
         $kind:ident:
         $($rule:ident: $variant:ident $({ $($named:tt)* })? $(( $($positional:tt)* ))?,)*
-        $(; $($outer:ident => $inner:expr,)+)?
+        $(; $($($outer:ident)|+ => $inner:expr,)+)?
     ) => {{
         #[allow(unreachable_patterns, reason = "a variant may have several rows")]
         let _every_variant_has_a_row = |request: &$kind| match request {
             $($kind::$variant { .. } => {})*
-            $($($kind::$outer { .. } => {})+)?
+            $($($($kind::$outer { .. } => {})+)+)?
         };
         [vec![$(($rule, $kind::$variant $({ $($named)* })? $(( $($positional)* ))?)),*] $($(, $inner)+)?].concat()
     }};
@@ -143,7 +145,6 @@ pub fn meta(scene: &Scene) -> Rows<MetaRequest> {
     rows! { MetaRequest:
         Any: OpenSession { description: String::new() },
         Any: Renew { session },
-        Never: Watch { session },
         Any: Closed { session, inodes: vec![inode] },
         Any: Announce { session, inodes: vec![inode], last: false },
         Any: Stored { session, number: 0 },
@@ -161,6 +162,18 @@ pub fn meta(scene: &Scene) -> Rows<MetaRequest> {
         Any: ReportBad { chunk: CHUNK, epoch: Epoch::FIRST, node: NODE, reason: String::new() },
         Reads: AwaitLock { session, inode, claim: CLAIM, detect_deadlock: false, wait_ms: 1 },
         Reads: LocateStripe { capability: scene.at.capability.clone() },
+        Never: Blame { from: None },
+        Never: Check { from: 0, budget_ms: 0 },
+        Never: Compression(CompressionRequest::Total),
+        Never: OpenHistory { key: NODE },
+        Never: ConfirmKeys(ConfirmedKeys::ALL),
+        Never: Forming,
+        Never: NewestBackup { known: None },
+        Never: KnownRevocations(Vec::new()),
+        Never: KnownConfirmations(ConfirmedKeys::ALL),
+        Never: FileSystems(Vec::new()),
+        Never: MayRead { reader: NODE, chunk: CHUNK },
+        Never: VerifyCapability(scene.at.capability.clone()),
         ;
         History => wrap(history(scene), |request| {
             MetaRequest::History { session, caller: Caller::ROOT, request: Box::new(request) }
@@ -175,6 +188,11 @@ pub fn meta(scene: &Scene) -> Rows<MetaRequest> {
         }),
         Node => wrap(node(), MetaRequest::Node),
         Admin => wrap(admin(scene), MetaRequest::Admin),
+        // This table does not cover the following requests.
+        Qualified | PartialQuery | LookupAndOpen | WatchStream | TokenStream | ClaimTokens | AnnounceSize | MountState
+            | SettleMount | UnsettledMounts | Clients | Rates | Protection | Quota | RegisterUserKey | KeyGroups
+            | ConfirmedKeys | Groups | Junctions | Migration | Time | DiskSpace | Duplicates | Paths | LeftRecords
+            | VerifyTicket => Vec::new(),
     }
 }
 

@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use dfs_client::ClusterConfig;
-use dfs_proto::msg::added::{AddedReply, AddedRequest};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
+use dfs_proto::msg::calls::ServiceReply;
 use dfs_proto::msg::data::{
     AppendEvent, DataRequest, FRAME_HEADER_LEN, LocalChunk, LocalDoor, LocalOpen, LocalUse, Manage, ManageReply,
     ReadReply,
@@ -81,12 +81,12 @@ impl Peer {
     }
 
     /// The first namenode's reply to a request for the session's watch stream.
-    pub fn watch(&self, session: SessionId) -> Result<AddedReply, WireError> {
+    pub fn watch(&self, session: SessionId) -> Result<ServiceReply, WireError> {
         let node = &self.config.namenodes[0];
         let target = Target { plane: Plane::Meta, role: Role::Namenode, node: node.id, addr: node.addr };
         self.within_deadline(async {
             let (mut send, mut recv) = self.pool.get(&target).await?.open().await?;
-            send.send_request(&AddedRequest::WatchStream { session }.framed()).await?;
+            send.send_request(&MetaRequest::WatchStream { session }).await?;
             recv.recv().await
         })
     }

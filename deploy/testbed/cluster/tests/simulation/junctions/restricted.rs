@@ -2,13 +2,13 @@
 
 use anyhow::{Result, ensure};
 use dfs_client::admin::{KeyInfo, Scope, Trash, Users};
-use dfs_client::api::added::ask_leader;
 use dfs_client::api::groups;
 use dfs_client::api::history::subtree_trash;
+use dfs_client::api::leader::ask_leader;
 use dfs_client::{Dfs, ErrorKind, InodeId, NodeId, Options, RenameMode};
 use dfs_proto::Role;
-use dfs_proto::msg::added::AddedRequest;
 use dfs_proto::msg::keys::RESTRICTED_IDS;
+use dfs_proto::msg::meta::MetaRequest;
 use dfs_trees::moving::Move;
 
 use super::{INSIDE, ROOT, add, chmod, kind, name, run};
@@ -133,7 +133,7 @@ fn a_key_reads_a_part_of_a_snapshot_only_through_the_directory_of_that_snapshot(
         let earlier = take(top, "earlier").await?;
         let keys = clients(bed, &[subtree(top), subtree(junction), subtree(other), ONE_USER]).await?;
         ensure!(reaching(&keys, earlier).await? == [3]);
-        ask_leader(admin, AddedRequest::OpenHistory { key: FIRST_KEY }).await?;
+        ask_leader(admin, MetaRequest::OpenHistory { key: FIRST_KEY }).await?;
         ensure!(reaching(&keys, earlier).await? == [0, 3]);
         ensure!(reaching(&keys, take(InodeId::ROOT, "whole").await?).await?.is_empty());
 

@@ -5,12 +5,12 @@ use std::sync::atomic::Ordering;
 
 use anyhow::{Context, Result, ensure};
 use dfs_backup::{Config, Depth, Identity, Location, Lock, Pinned, Progress, Repository, Seed, SigningSecret};
-use dfs_client::api::added::ask_leader;
+use dfs_client::api::leader::ask_leader;
 use dfs_cluster::Dice;
 use dfs_namenode::backup::KeyPolicy;
 use dfs_proto::ErrorKind;
-use dfs_proto::msg::added::AddedRequest;
 use dfs_proto::msg::confirmation::ConfirmedKeys;
+use dfs_proto::msg::meta::MetaRequest;
 use dfs_rpc::encryption::Encryption;
 use tempfile::TempDir;
 use tracing::info;
@@ -150,7 +150,7 @@ impl World {
         let client = self.bed.client(99, false, false).await?;
         let refusal = client.revoked_keys().await.err().map(|error| error.kind);
         ensure!(refusal == Some(ErrorKind::Forbidden), "an unconfirmed key had the error {refusal:?}");
-        let request = AddedRequest::ConfirmKeys(ConfirmedKeys::ALL);
+        let request = MetaRequest::ConfirmKeys(ConfirmedKeys::ALL);
         eventually(async || Ok(ask_leader(&self.bed.observer, request.clone()).await?)).await?;
         Ok(client.shutdown().await?)
     }

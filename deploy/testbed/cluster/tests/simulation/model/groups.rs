@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use dfs_client::api::added::ask_leader;
+use dfs_client::api::leader::ask_leader;
 use dfs_client::api::{groups, junctions};
 use dfs_client::{Dfs, RemoveOptions, RenameMode};
 use dfs_proto::InodeId;
-use dfs_proto::msg::added::{AddedReply, AddedRequest};
+use dfs_proto::msg::calls;
 use dfs_proto::msg::groups::GroupId;
 
 use super::layout::files_below;
@@ -49,8 +49,8 @@ impl World {
         }
         // A move refuses a mirrored tree, and waits for the mounts that may return with changes.
         let (admin, path) = (self.user.admin.clone(), format!("/{JUNCTION}"));
-        let unsettled = ask_leader(&admin, AddedRequest::UnsettledMounts).await?;
-        let is_moved = self.second_site.is_none() && matches!(unsettled, AddedReply::UnsettledMounts(0));
+        let unsettled = ask_leader(&admin, calls::UnsettledMounts).await?;
+        let is_moved = self.second_site.is_none() && unsettled == 0;
         match is_moved {
             true => _ = admin.mkdir_all(&ROOT, &path, 0o777).await?,
             false => _ = crate::junctions::add(&admin, InodeId::ROOT, JUNCTION).await?,

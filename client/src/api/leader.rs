@@ -1,6 +1,9 @@
-//! Requests that are newer than version 0.3.0.
+//! Sends any request to the leader.
 
-use dfs_proto::msg::added::{AddedReply, AddedRequest};
+use std::borrow::Borrow;
+
+use dfs_proto::msg::calls::Call;
+use dfs_proto::msg::meta::MetaRequest;
 
 use crate::api::dfs::Dfs;
 use crate::cluster::leader::ATTEMPT;
@@ -10,8 +13,8 @@ use crate::error::Result;
 ///
 /// # Errors
 /// `NotSupported` for a request that the previous release does not have, until the upgrade is finalized.
-pub async fn ask_leader(dfs: &Dfs, request: AddedRequest) -> Result<AddedReply> {
+pub async fn ask_leader<C: Call>(dfs: &Dfs, request: C) -> Result<C::Reply> {
     // The leader waits for the other metadata groups, and then names a silent one.
-    let attempt = if matches!(request, AddedRequest::ConfirmKeys(_)) { 3 * ATTEMPT } else { ATTEMPT };
+    let attempt = if matches!(request.request().borrow(), MetaRequest::ConfirmKeys(_)) { 3 * ATTEMPT } else { ATTEMPT };
     Ok(dfs.client.group.call(&request, attempt, dfs.client.deadline()).await?)
 }
