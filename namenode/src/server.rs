@@ -112,7 +112,7 @@ impl Server {
                 return Err(WireError::new(ErrorKind::Malformed, "only a watched query can accept a partial lease"));
             }
             if let Some(qualifier) = &envelope.qualifier {
-                if !matches!(request, MetaRequest::Mutate { .. } | MetaRequest::WatchedMutate { .. }) {
+                if !matches!(request, MetaRequest::Mutate { hadoop: None, .. }) {
                     return Err(WireError::new(ErrorKind::Malformed, "only a mutation can have a qualifier"));
                 }
                 upgrade::require_known(&self.namenode, qualifier)?;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use dfs_proto::msg::hadoop::{CallAttempt, Part};
+use dfs_proto::msg::hadoop::{CallAttempt, ForHadoop, Part};
 use dfs_proto::msg::history::HistoryRequest;
-use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::msg::meta::Op;
 use parking_lot::Mutex;
 
 tokio::task_local! {
@@ -52,22 +52,13 @@ impl HadoopCall {
     }
 }
 
-/// Turns a mutation into a `HadoopMutate` if the task is serving a call.
-pub(crate) fn mark(request: MetaRequest) -> MetaRequest {
-    let Ok(current) = CURRENT.try_with(HadoopCall::clone) else { return request };
-    let (id, acked_below, caller, op, life) = match request {
-        MetaRequest::Mutate { id, acked_below, caller, op } if Part::of(&op).is_some() => {
-            (id, acked_below, caller, op, None)
-        }
-        MetaRequest::WatchedMutate { id, acked_below, caller, op, life } if Part::of(&op).is_some() => {
-            (id, acked_below, caller, op, Some(life))
-        }
-        other => return other,
-    };
-    if Part::of(&op) == Some(Part::Recorded) {
+/// Marks an operation if the task is serving a call.
+pub(crate) fn mark(op: &Op) -> Option<ForHadoop> {
+    let current = CURRENT.try_with(HadoopCall::clone).ok()?;
+    if Part::of(op)? == Part::Recorded {
         *current.sent.lock() = if current.attempt.is_some() { Sent::Recorded } else { Sent::Unrecorded };
     }
-    MetaRequest::HadoopMutate { id, acked_below, caller, op, life, call: current.attempt }
+    Some(ForHadoop { call: current.attempt })
 }
 
 /// As [`mark`], for a change of snapshots.

@@ -284,12 +284,10 @@ impl Client {
             let ticket = session.begin();
             let (id, acked_below, caller) = (ticket.id(), ticket.acked_below(), crate::author::mark(caller));
             let told = (self.options.remember || self.watch.caches_paths()) && changing.names_any();
-            let request = match told.then(|| self.watch.life(session.id())).flatten() {
-                Some(life) => MetaRequest::WatchedMutate { id, acked_below, caller, op, life },
-                None => MetaRequest::Mutate { id, acked_below, caller, op },
-            };
+            let life = told.then(|| self.watch.life(session.id())).flatten();
+            let request = MetaRequest::Mutate { id, acked_below, caller, life, hadoop: hadoop::mark(&op), op };
             changing.in_doubt = Some(id);
-            let answered = self.ask_for_change(hadoop::mark(request), qualifier, &ticket, deadline).await;
+            let answered = self.ask_for_change(request, qualifier, &ticket, deadline).await;
             changing.in_doubt = answered.as_ref().is_err_and(|failed| failed.unknown).then_some(id);
             let answered = answered.inspect_err(|failed| {
                 if failed.unknown {
@@ -365,10 +363,7 @@ impl Client {
                 return Err(CallError { error: earlier.unwrap_or(failed.error), unknown: unknown_since.is_some() });
             }
             timed_out = Some(failed.error).filter(|error| error.kind == ErrorKind::Timeout);
-            if let MetaRequest::Mutate { acked_below, .. }
-            | MetaRequest::WatchedMutate { acked_below, .. }
-            | MetaRequest::HadoopMutate { acked_below, .. } = &mut request
-            {
+            if let MetaRequest::Mutate { acked_below, .. } = &mut request {
                 *acked_below = ticket.acked_below();
             }
         }

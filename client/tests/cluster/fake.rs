@@ -246,20 +246,20 @@ impl Handler for Seat {
             }
             return;
         }
-        if matches!(request, MetaRequest::Mutate { op: Op::Sequence { .. }, .. }) {
+        if matches!(request, MetaRequest::Mutate { op: Op::Sequence { .. }, life: None, .. }) {
             drop(self.namenode.sequences.read().await);
         }
-        if let MetaRequest::Mutate { id, .. } | MetaRequest::WatchedMutate { id, .. } = &request {
+        if let MetaRequest::Mutate { id, .. } = &request {
             self.namenode.first_writer.get_or_init(|| id.session);
             // The state that a client leaves if it dies before this request.
             self.namenode.crash_points.lock().iter_mut().for_each(|points| points.push(self.namenode.files()));
         }
-        if matches!(&request, MetaRequest::Mutate { op, .. } if commits(op)) {
+        if matches!(&request, MetaRequest::Mutate { op, life: None, .. } if commits(op)) {
             self.namenode.commits_waiting.fetch_add(1, Ordering::SeqCst);
             drop(self.namenode.commits.read().await);
             self.namenode.commits_waiting.fetch_sub(1, Ordering::SeqCst);
         }
-        if matches!(request, MetaRequest::Mutate { op: Op::RemoveTree { .. }, .. }) {
+        if matches!(request, MetaRequest::Mutate { op: Op::RemoveTree { .. }, life: None, .. }) {
             self.namenode.removals_seen.fetch_add(1, Ordering::SeqCst);
             drop(self.namenode.removals.read().await);
         }
@@ -267,15 +267,15 @@ impl Handler for Seat {
             self.namenode.summary_waits.store(true, Ordering::SeqCst);
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        if let MetaRequest::Renew { session } | MetaRequest::Mutate { id: dfs_proto::RequestId { session, .. }, .. } =
-            &request
+        if let MetaRequest::Renew { session }
+        | MetaRequest::Mutate { id: dfs_proto::RequestId { session, .. }, life: None, .. } = &request
         {
             while *self.namenode.unheard.lock() == Some(*session) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         }
         let diverted = self.namenode.diverted.lock().clone();
-        if matches!(request, MetaRequest::Mutate { op: Op::SetAttr { .. }, .. })
+        if matches!(request, MetaRequest::Mutate { op: Op::SetAttr { .. }, life: None, .. })
             && let Some(diverted) = diverted
         {
             let _ = diverted.send((peer, request));
@@ -606,7 +606,7 @@ impl Namenode {
                 };
                 return Err(WireError::new(kind, "not now"));
             }
-            MetaRequest::Mutate { id, acked_below, caller, op } => {
+            MetaRequest::Mutate { id, acked_below, caller, op, .. } => {
                 {
                     let rows = self.rows.lock();
                     query::check_session(&*rows, id.session, peer.id).unwrap()?;
@@ -628,9 +628,6 @@ impl Namenode {
                     return Ok(None);
                 }
                 MetaReply::Mutated(reply)
-            }
-            MetaRequest::WatchedMutate { id, acked_below, caller, op, .. } => {
-                return self.answer(peer, MetaRequest::Mutate { id, acked_below, caller, op });
             }
             MetaRequest::WatchedQuery { session, caller, query, .. } => {
                 let answer = self.answer_query(peer, session, &caller, query);

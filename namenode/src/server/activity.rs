@@ -49,9 +49,7 @@ impl Pending {
                 Some(pending)
             }
             MetaRequest::Mutate { op: Op::CloseSession, .. } => None,
-            MetaRequest::Mutate { id, op, .. }
-            | MetaRequest::WatchedMutate { id, op, .. }
-            | MetaRequest::HadoopMutate { id, op, .. } => {
+            MetaRequest::Mutate { id, op, .. } => {
                 let mut pending = new(id.session);
                 pending.add(op, None);
                 Some(pending)
@@ -244,7 +242,7 @@ mod tests {
             step(None, Op::Commit { chunks: Vec::new(), files }),
         ];
         let (id, op) = (RequestId { session, number: 1 }, Op::Sequence { steps });
-        MetaRequest::Mutate { id, acked_below: 0, caller: Caller::ROOT, op }
+        MetaRequest::Mutate { id, acked_below: 0, caller: Caller::ROOT, op, life: None, hadoop: None }
     }
 
     fn counted(reply: Result<MetaReply, WireError>) -> Option<(Load, usize)> {

@@ -58,9 +58,7 @@ impl Pending {
     pub fn of(namenode: &Namenode, request: &MetaRequest, about: &Description) -> Pending {
         let mut pending = Pending::new(about);
         match request {
-            MetaRequest::Mutate { caller, op, .. }
-            | MetaRequest::WatchedMutate { caller, op, .. }
-            | MetaRequest::HadoopMutate { caller, op, .. } => {
+            MetaRequest::Mutate { caller, op, .. } => {
                 (pending.uid, pending.acts) = (Some(caller.uid), audit::acts(op, caller.uid));
             }
             MetaRequest::Query { caller, query, .. } | MetaRequest::WatchedQuery { caller, query, .. } => {

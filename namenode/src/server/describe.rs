@@ -127,7 +127,7 @@ pub fn of(request: &MetaRequest) -> Description {
     match request {
         // `dfs_meta::scope` keeps these within the scope of a restricted key.
         MetaRequest::OpenSession { .. } => of_client("open session"),
-        MetaRequest::Mutate { id, op, .. } | MetaRequest::WatchedMutate { id, op, .. } => of_mutation(&id.session, op),
+        MetaRequest::Mutate { id, op, hadoop: None, .. } => of_mutation(&id.session, op),
         MetaRequest::Query { session, query, .. } | MetaRequest::WatchedQuery { session, query, .. } => Description {
             inode: query.inode(),
             is_query: true,
@@ -140,7 +140,7 @@ pub fn of(request: &MetaRequest) -> Description {
             ..of_session("history", session)
         },
         // Only gateways send these, and a gateway has an unrestricted key.
-        MetaRequest::HadoopMutate { id, op, .. } => {
+        MetaRequest::Mutate { id, op, hadoop: Some(_), .. } => {
             Description { allows_restricted_keys: false, ..of_mutation(&id.session, op) }
         }
         MetaRequest::ResumeCall { session, .. } => {

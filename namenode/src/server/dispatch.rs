@@ -142,19 +142,10 @@ async fn carry_out(
         }
 
         // Mutations.
-        MetaRequest::Mutate { id, acked_below, caller, op } => {
-            let (from, origin) = (connection.peer_ip(), Origin::Session(qualifier));
-            client::mutate(namenode, key, Mutation { id, acked_below, caller, op, life: None, from, origin })
-                .await?
-                .into()
-        }
-        MetaRequest::WatchedMutate { id, acked_below, caller, op, life } => {
-            let (from, life, origin) = (connection.peer_ip(), Some(life), Origin::Session(qualifier));
-            client::mutate(namenode, key, Mutation { id, acked_below, caller, op, life, from, origin }).await?.into()
-        }
-        MetaRequest::HadoopMutate { id, acked_below, caller, op, life, call } => {
-            let (from, origin) = (connection.peer_ip(), Origin::Hadoop(call));
-            client::mutate(namenode, key, Mutation { id, acked_below, caller, op, life, from, origin }).await?.into()
+        MetaRequest::Mutate { id, acked_below, caller, op, life, hadoop } => {
+            let origin = hadoop.map_or(Origin::Session(qualifier), |hadoop| Origin::Hadoop(hadoop.call));
+            let mutation = Mutation { id, acked_below, caller, op, life, from: connection.peer_ip(), origin };
+            client::mutate(namenode, key, mutation).await?.into()
         }
         MetaRequest::ResumeCall { session, call } => client::resume_call(namenode, key, session, call).await?.into(),
 

@@ -32,7 +32,7 @@ pub fn check_restricted(
     request: &MetaRequest,
     must_reach: Option<InodeId>,
 ) -> Result<(), WireError> {
-    if let MetaRequest::Mutate { id, op, .. } | MetaRequest::WatchedMutate { id, op, .. } = request {
+    if let MetaRequest::Mutate { id, op, .. } = request {
         namenode.leading()?;
         let screened = namenode.read(|view| dfs_meta::machine::scope::screen::screen(view, key, op))?;
         let screened = screened.and_then(|()| lease::require(namenode, key, Access::Op(id.session, op)));

@@ -35,7 +35,8 @@ fn a_large_node_in_maintenance_does_not_stop_the_repair_of_newer_chunks() {
         while chunks.len() < COMMIT_CHUNKS_MAX {
             let id = next_id();
             let op = Op::AllocateChunks { count: ALLOCATE_MAX, replication: 3, avoid: Vec::new() };
-            let request = MetaRequest::Mutate { id, acked_below: id.number, caller: Caller::ROOT, op };
+            let request =
+                MetaRequest::Mutate { id, acked_below: id.number, caller: Caller::ROOT, op, life: None, hadoop: None };
             let reply = client.ask_leader(&request).unwrap();
             let MetaReply::Mutated(OpReply::Chunks(new)) = reply else { panic!("no chunks") };
             for at in new {

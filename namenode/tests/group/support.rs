@@ -431,7 +431,7 @@ impl Client<'_> {
     }
 
     pub fn mutate(&self, id: RequestId, op: Op) -> Result<OpReply, WireError> {
-        let request = MetaRequest::Mutate { id, acked_below: 0, caller: Caller::ROOT, op };
+        let request = MetaRequest::Mutate { id, acked_below: 0, caller: Caller::ROOT, op, life: None, hadoop: None };
         self.ask_leader(&request).map(|reply| match reply {
             MetaReply::Mutated(reply) => reply,
             other => panic!("{other:?}"),

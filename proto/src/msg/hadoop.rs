@@ -14,6 +14,13 @@ pub struct CallAttempt {
     pub number: u32,
 }
 
+/// Marks a mutation that a gateway makes for a Hadoop client.
+#[derive(Clone, Copy, Serialize, Deserialize, Debug)]
+pub struct ForHadoop {
+    /// The namenodes record a successful reply under this call.
+    pub call: Option<CallAttempt>,
+}
+
 /// The part that an operation has in a call.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Part {
@@ -24,7 +31,7 @@ pub enum Part {
 }
 
 impl Part {
-    /// `None` for an operation that `MetaRequest::HadoopMutate` cannot carry.
+    /// `None` for an operation that cannot be sent with [`ForHadoop`].
     pub fn of(op: &Op) -> Option<Part> {
         match op {
             Op::MakeMasked { .. } | Op::SetAttr { grant: None, .. } => Some(Part::Repeatable),

@@ -15,7 +15,7 @@ use crate::msg::delegation::{DelegatedXattrs, Delegation, DelegationRequest, Ear
 use crate::msg::gateway::{
     Condition, FilePermissions, Lease, LeaseChange, NamePage, NewFile, RangeLocation, Resolved, SummaryPart, Unvisited,
 };
-use crate::msg::hadoop::CallAttempt;
+use crate::msg::hadoop::{CallAttempt, ForHadoop};
 use crate::msg::history::{HistoryReply, HistoryRequest};
 use crate::msg::listing::{KeyListing, KeyPage};
 use crate::msg::policy::{Allowance, Governance};
@@ -88,24 +88,13 @@ pub enum MetaRequest {
         acked_below: u64,
         caller: Caller,
         op: Op,
-    } = 2,
-    /// As `Mutate`, of a session that is told on the stream `life` what changes. May be answered with `MutatedTold`.
-    WatchedMutate {
-        id: RequestId,
-        acked_below: u64,
-        caller: Caller,
-        op: Op,
-        life: u64,
-    } = 13,
-    /// As `Mutate`, or with `life` as `WatchedMutate`, for a Hadoop client. A successful reply is recorded under `call`.
-    HadoopMutate {
-        id: RequestId,
-        acked_below: u64,
-        caller: Caller,
-        op: Op,
+        /// The session's watch stream. With one, the reply can be `MutatedTold`.
+        #[tag(13)]
         life: Option<u64>,
-        call: Option<CallAttempt>,
-    } = 18,
+        /// Set if a gateway acts for a Hadoop client.
+        #[tag(18)]
+        hadoop: Option<ForHadoop>,
+    } = 2,
     /// A mutation, with a qualifier for its operation. Reply: that of the mutation.
     Qualified {
         qualifier: Qualifier,

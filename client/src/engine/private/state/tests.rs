@@ -119,7 +119,7 @@ fn what_is_sent_at_once_fits_into_a_frame_whoever_did_it_and_whatever_it_was() {
         let (steps, _) = state.next(u64::MAX);
         assert!(!steps.is_empty());
         let (id, op) = (RequestId { session: SessionId(1), number: 1 }, Op::Sequence { steps });
-        let request = MetaRequest::Mutate { id, acked_below: 1, caller: Caller::ROOT, op };
+        let request = MetaRequest::Mutate { id, acked_below: 1, caller: Caller::ROOT, op, life: None, hadoop: None };
         let bytes = codec::encode(&request).unwrap().len();
         assert!(bytes <= CONTROL_FRAME_MAX / 2, "{bytes} bytes");
     }

@@ -31,7 +31,14 @@ impl Session<'_> {
         let number = self.requests.get() + 1;
         self.requests.set(number);
         let id = RequestId { session: self.id, number };
-        match self.peer.meta(&MetaRequest::Mutate { id, acked_below: number, caller: Caller::ROOT, op }) {
+        match self.peer.meta(&MetaRequest::Mutate {
+            id,
+            acked_below: number,
+            caller: Caller::ROOT,
+            op,
+            life: None,
+            hadoop: None,
+        }) {
             Ok(MetaReply::Mutated(reply) | MetaReply::MutatedWatched { reply, .. }) => reply,
             other => panic!("{other:?}"),
         }

@@ -138,7 +138,14 @@ fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
     let Ok(MetaReply::GovernedSession(grant)) = ask_as_previous(&cluster, &open) else { panic!("no session") };
     expect_error(cluster.run(["upgrade", "finalize"]), "(an old mount) runs the previous release");
     let id = RequestId { session: grant.session, number: 1 };
-    let close = MetaRequest::Mutate { id, acked_below: 0, caller: Caller::ROOT, op: Op::CloseSession };
+    let close = MetaRequest::Mutate {
+        id,
+        acked_below: 0,
+        caller: Caller::ROOT,
+        op: Op::CloseSession,
+        life: None,
+        hadoop: None,
+    };
     ask_as_previous(&cluster, &close).unwrap();
     assert_eq!(cluster.status().unwrap()["upgrade"]["finalized"], false);
 

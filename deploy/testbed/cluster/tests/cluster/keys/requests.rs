@@ -12,7 +12,7 @@ use dfs_proto::msg::delegation::{DelegationRequest, EarlierFiles};
 use dfs_proto::msg::diagnose::DiagnoseRequest;
 use dfs_proto::msg::gateway::{Condition, FilePermissions, LeaseChange, NewFile, Unvisited};
 use dfs_proto::msg::group::{GroupRequest, NamenodeAddr};
-use dfs_proto::msg::hadoop::CallAttempt;
+use dfs_proto::msg::hadoop::{CallAttempt, ForHadoop};
 use dfs_proto::msg::history::{HistoryRequest, SnapshotChange};
 use dfs_proto::msg::keys::{KeyInfo, KeyRequest, Renewal, Scope};
 use dfs_proto::msg::listing::{KeyListing, KeyRange};
@@ -154,8 +154,8 @@ pub fn meta(scene: &Scene) -> Rows<MetaRequest> {
             session,
             request: SpaceRequest { held_bytes: 0, unreserved_bytes: 0, unused_bytes: 0, wanted_bytes: 0, replication: 3 },
         },
-        Never: HadoopMutate {
-            id: id(), acked_below: 0, caller: Caller::ROOT, life: None, call: None,
+        Never: Mutate {
+            id: id(), acked_below: 0, caller: Caller::ROOT, life: None, hadoop: Some(ForHadoop { call: None }),
             op: Op::Rmdir { parent: scene.home.directory, name: name("absent") },
         },
         Never: ResumeCall { session, call: CallAttempt { id: [1; 16], number: 1 } },
@@ -178,9 +178,9 @@ pub fn meta(scene: &Scene) -> Rows<MetaRequest> {
         History => wrap(history(scene), |request| {
             MetaRequest::History { session, caller: Caller::ROOT, request: Box::new(request) }
         }),
-        Mutate => wrap(ops(scene), |op| MetaRequest::Mutate { id: id(), acked_below: 0, caller: Caller::ROOT, op }),
-        WatchedMutate => wrap(ops(scene), |op| {
-            MetaRequest::WatchedMutate { id: id(), acked_below: 0, caller: Caller::ROOT, op, life }
+        Mutate => wrap(ops(scene), |op| MetaRequest::Mutate { id: id(), acked_below: 0, caller: Caller::ROOT, op, life: None, hadoop: None }),
+        Mutate => wrap(ops(scene), |op| {
+            MetaRequest::Mutate { id: id(), acked_below: 0, caller: Caller::ROOT, op, life: Some(life), hadoop: None }
         }),
         Query => wrap(queries(scene), |query| MetaRequest::Query { session, caller: Caller::ROOT, query }),
         WatchedQuery => wrap(queries(scene), |query| {

@@ -177,9 +177,7 @@ fn every_request_is_checked_against_every_restriction() {
             let scene = Session::open(&peer).scene(&known, at);
             let is_wrong = |rule, refused| is_served(rule, options, within_reach) == Some(refused);
             for (rule, mut request) in requests::meta(&scene) {
-                if let MetaRequest::Mutate { id, op: Op::CloseSession, .. }
-                | MetaRequest::WatchedMutate { id, op: Op::CloseSession, .. } = &mut request
-                {
+                if let MetaRequest::Mutate { id, op: Op::CloseSession, .. } = &mut request {
                     id.session = Session::open(&peer).id;
                 }
                 let reply = ask_uncontended(&peer, rule, &request);
