@@ -62,7 +62,7 @@ fn only_the_upgrade_code_checks_the_release_without_naming_the_rules_that_end_th
         collect(&workspace, dir, &mut found);
     }
     found.sort();
-    assert_eq!(found, UPGRADE_CODE, "see \"Changing messages and stored formats\" in docs/CONTRIBUTING.md");
+    assert_eq!(found, UPGRADE_CODE, "see \"Working beside the previous release\" in docs/CONTRIBUTING.md");
 }
 
 #[test]
