@@ -347,6 +347,12 @@ impl Store {
         self.gates[(chunk.0 % GATES) as usize].lock()
     }
 
+    /// Panics unless the chunk's gate is locked. It cannot tell which thread holds the lock.
+    #[track_caller]
+    fn assert_gated(&self, chunk: ChunkId) {
+        assert!(self.gates[(chunk.0 % GATES) as usize].is_locked(), "chunk {chunk} must change only under its gate");
+    }
+
     /// Every volume there ever was, by number.
     fn volumes(&self) -> Vec<Arc<Volume>> {
         self.volumes.read().clone()

@@ -1,5 +1,6 @@
 //! The latch that ends the process when a store cannot be trusted any more.
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
 use tokio::sync::watch;
@@ -28,6 +29,14 @@ impl FailStop {
             }
             first
         });
+    }
+
+    /// Runs `work`, and stops the namenode if it panics. Otherwise a failed assertion would end only the current task.
+    pub fn stop_on_panic<T>(&self, what: &str, work: impl FnOnce() -> T) -> T {
+        catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(|panic| {
+            self.fail(format!("{what}: the task panicked"));
+            resume_unwind(panic)
+        })
     }
 
     pub fn reason(&self) -> Option<String> {

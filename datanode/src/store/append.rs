@@ -212,6 +212,11 @@ impl Store {
             return Ok(());
         }
         let Some(zeros) = tail.ahead.due(tail.frames, tail.len, tail.len - open.synced()) else { return Ok(()) };
+        assert!(
+            tail.len <= zeros.bytes.start && tail.frames <= zeros.entries.start,
+            "zeros would overwrite frames of chunk {}",
+            open.chunk
+        );
         match self.write(&open.volume, || open.file.write_zeros(&zeros)) {
             // Nobody asked for them.
             Err(StoreError::NoSpace) => Ok(()),
@@ -231,6 +236,7 @@ impl Store {
             self.sync(&open.volume, &open.file)?;
             *open.synced_at.lock() = began;
             let before = open.synced.fetch_max(len, Ordering::AcqRel);
+            assert!(before <= len, "chunk {} has {before} synced bytes, but only {len} written ones", open.chunk);
             // Entries that follow say it as well, but perhaps none will. The sync has succeeded, whatever becomes of
             // the note; of a failed write the volume has heard.
             let mut tail = open.tail.lock();

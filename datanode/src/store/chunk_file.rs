@@ -189,6 +189,7 @@ impl ChunkFile {
     /// lives or dies alone. The entries keep that `synced` bytes of the chunk were synced before.
     pub fn write_frames(&self, first: u32, frames: &[(FrameHeader, Bytes)], synced: u32) -> io::Result<()> {
         let Some((head, _)) = frames.first() else { return Ok(()) };
+        self.assert_appends(first, frames, synced);
         if !self.write_direct(frames)? {
             let mut slices: Vec<IoSlice> = frames.iter().map(|(_, bytes)| IoSlice::new(bytes)).collect();
             write_all_vectored_at(&self.file, &mut slices, data_offset(head.offset))?;
@@ -217,11 +218,19 @@ impl ChunkFile {
 
     /// The second half of `write_frames`, for frames whose bytes are written.
     pub fn write_entries(&self, first: u32, frames: &[(FrameHeader, Bytes)], synced: u32) -> io::Result<()> {
+        self.assert_appends(first, frames, synced);
         let mut entries = Vec::with_capacity(frames.len() * ENTRY_LEN);
         for (number, (frame, _)) in (first..).zip(frames) {
             entries.extend_from_slice(&format::encode_entry(self.chunk, number, frame, synced));
         }
         self.file.write_all_at(&entries, entry_offset(first))
+    }
+
+    /// Panics if writing these frames could change synced bytes. An entry beyond the index would lie in the data.
+    fn assert_appends(&self, first: u32, frames: &[(FrameHeader, Bytes)], synced: u32) {
+        let (chunk, start) = (self.chunk, frames.first().map_or(synced, |(head, _)| head.offset));
+        assert!(synced <= start, "a write at byte {start} of chunk {chunk} is below its synced length {synced}");
+        assert!(first as usize + frames.len() <= CHUNK_FRAMES_MAX as usize, "the index of chunk {chunk} is full");
     }
 
     /// Writes zeros where no frame is yet.

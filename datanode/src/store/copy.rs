@@ -146,13 +146,8 @@ impl Store {
 
     /// Makes a complete copy a replica, in place of whatever older one there is. Durable when it returns.
     pub fn publish(&self, incoming: Incoming) -> Result<(), StoreError> {
-        let (chunk, epoch, len) = (incoming.chunk, incoming.epoch, incoming.len);
-        if incoming.have != len {
-            return Err(StoreError::Damaged {
-                chunk,
-                reason: format!("only {} of {len} bytes were copied", incoming.have),
-            });
-        }
+        let (chunk, epoch) = (incoming.chunk, incoming.epoch);
+        incoming.require_complete()?;
         self.finish(&incoming)?;
         let _gate = self.gate(chunk);
         if let Some(old) = self.check_locked(chunk)? {
@@ -166,6 +161,7 @@ impl Store {
 
     /// Replaces a replica of this datanode with a complete copy of it. A crash leaves at least one of the two.
     pub(super) fn publish_moved(&self, incoming: Incoming, old: &Replica) -> Result<Moved, StoreError> {
+        incoming.require_complete()?;
         self.finish(&incoming)?;
         self.replace(incoming, old)
     }
@@ -213,6 +209,7 @@ impl Store {
     /// Gives the copy its name, durably, and enters it in the table. The caller holds the gate.
     fn install(&self, incoming: &Incoming) -> Result<(), StoreError> {
         let Incoming { chunk, epoch, len, volume, .. } = incoming;
+        self.assert_gated(*chunk);
         self.write(volume, || fs::rename(&incoming.path, volume.chunk_path(*chunk)))?;
         self.sync_folder(volume, *chunk)?;
         let replica = Replica {
@@ -239,6 +236,14 @@ impl Incoming {
     /// Verified bytes from the start of the chunk.
     pub fn have(&self) -> u32 {
         self.have
+    }
+
+    fn require_complete(&self) -> Result<(), StoreError> {
+        let Incoming { chunk, have, len, .. } = *self;
+        if have == len {
+            return Ok(());
+        }
+        Err(StoreError::Damaged { chunk, reason: format!("only {have} of {len} bytes were copied") })
     }
 
     fn judge(&self, end: u32, ahead: usize, frame: &FrameHeader, bytes: &Bytes) -> Result<(), StoreError> {

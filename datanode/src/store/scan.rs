@@ -107,6 +107,7 @@ impl Store {
 
     /// As `check`, for a caller that holds the gate.
     pub(super) fn check_locked(&self, chunk: ChunkId) -> Result<Option<Replica>, StoreError> {
+        self.assert_gated(chunk);
         let indexed = match self.chunks.get(chunk) {
             Some(replica) if replica.unchecked => replica,
             other => return Ok(other),

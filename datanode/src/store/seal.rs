@@ -134,10 +134,13 @@ impl Store {
         if replica.state == State::Open {
             match &writer {
                 Some(open) if open.synced() >= len => {}
-                Some(open) => drop(self.sync_open(open)?),
-                None => self.sync(volume, &file)?,
+                Some(open) if self.sync_open(open)? >= len => {}
+                // After a failed append, the file can have more intact frames than its writer has counted.
+                _ => self.sync(volume, &file)?,
             }
         }
+        assert!(len <= replica.len, "chunk {chunk} would be sealed at {len} bytes, but has only {}", replica.len);
+        assert!(replica.epoch <= epoch, "the epoch of chunk {chunk} would go back from {} to {epoch}", replica.epoch);
         self.write_next_header(
             volume,
             &file,
@@ -221,6 +224,7 @@ impl Store {
 
     /// Takes a replica out of the table and its file out of the way. The caller holds the gate.
     pub(super) fn discard(&self, chunk: ChunkId, replica: &Replica) -> Result<(), StoreError> {
+        self.assert_gated(chunk);
         self.stop_writer(chunk);
         let volume = &self.volume_of(replica);
         // A failed volume is not written to. If it ever comes back, so does the replica with its old
@@ -258,6 +262,7 @@ impl Store {
     /// Marks a replica as damaged, in the table and as well as may be in its file, so that it stays so
     /// over a restart. The caller holds the gate.
     fn condemn(&self, chunk: ChunkId, replica: &Replica, whole: u32, reason: &str) {
+        self.assert_gated(chunk);
         // A replica that cannot be read because its disk was unmounted may be intact.
         let volume = &self.volume_of(replica);
         if let Err(reason) = volume.probe() {

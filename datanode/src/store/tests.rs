@@ -4,6 +4,7 @@ mod adoption;
 mod classes;
 mod compression;
 mod crashes;
+mod invariants;
 mod journal;
 mod reframing;
 mod short_reads;

@@ -342,6 +342,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
+        if let Some(saved) = self.durable().vote {
+            assert!(saved.leader_id() <= vote.leader_id(), "the vote would go back from {saved} to {vote}");
+        }
         let mark = LogChange::Mark(Mark::Vote, encode(vote)?);
         let written = self.writer.write(vec![mark]).await;
         written.map_err(|e| StorageIOError::write_vote(AnyError::error(e)))?;
@@ -377,6 +380,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let entries: Vec<Entry> = entries.into_iter().collect();
+        // The entries can come from the network, so a gap is an error and not a failed assertion.
+        if !entries.is_sorted_by(|before, entry| before.log_id.index.checked_add(1) == Some(entry.log_id.index)) {
+            return Err(write_logs("the appended Raft entries are not consecutive"));
+        }
         let leads = self.leads(&entries);
         let mut changes = Vec::with_capacity(entries.len() + 1);
         let mut last = None;
@@ -416,6 +423,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
+        let applied = self.applied.as_ref().and_then(|applied| applied.borrow().last_applied);
+        for kept in [applied, *self.committed.lock()].into_iter().flatten() {
+            assert!(kept.index < log_id.index, "truncating at {log_id} would remove the committed entry {kept}");
+        }
         self.recent.lock().truncate(log_id.index);
         self.writer.write(vec![LogChange::Truncate { from: log_id.index }]).await.map_err(write_logs)?;
         let last = self.last_log_id()?;
@@ -540,6 +551,34 @@ mod tests {
         state.send_replace(AppliedMark { last_applied: Some(id(3, 2, 9)), ..Default::default() });
         log.kept_for(state.subscribe()).purge(id(3, 2, 9)).await.unwrap();
         assert_eq!(open(&dir).purged().unwrap(), Some(id(3, 2, 9)));
+    }
+
+    #[tokio::test]
+    #[should_panic(expected = "the vote would go back")]
+    async fn a_vote_never_goes_back_even_after_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        open(&dir).save_vote(&Vote::new(4, 2)).await.unwrap();
+        let _ = open(&dir).save_vote(&Vote::new_committed(3, 2)).await;
+    }
+
+    #[tokio::test]
+    #[should_panic(expected = "would remove the committed entry")]
+    async fn an_applied_entry_is_never_truncated() {
+        let dir = tempfile::tempdir().unwrap();
+        let (_state, applied) = watch::channel(AppliedMark { last_applied: Some(id(3, 2, 1)), ..Default::default() });
+        let mut log = open(&dir).kept_for(applied);
+        log.blocking_append((0..4).map(|index| entry(id(3, 2, index)))).await.unwrap();
+        log.truncate(id(3, 2, 2)).await.unwrap();
+        assert_eq!(log.durable().last, Some(id(3, 2, 1)));
+        let _ = log.truncate(id(3, 2, 1)).await;
+    }
+
+    #[tokio::test]
+    async fn entries_with_a_gap_are_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut log = open(&dir);
+        assert!(log.blocking_append([entry(id(3, 2, 0)), entry(id(3, 2, 2))]).await.is_err());
+        assert_eq!(log.get_log_state().await.unwrap().last_log_id, None);
     }
 
     #[tokio::test]

@@ -9,7 +9,7 @@ use dfs_meta::{Body, Command, Event, Fault};
 use dfs_proto::codec;
 use dfs_rpc::Moment;
 use openraft::storage::RaftStateMachine;
-use openraft::{AnyError, EntryPayload, OptionalSend, RaftSnapshotBuilder, StorageIOError};
+use openraft::{AnyError, EntryPayload, LogIdOptionExt, OptionalSend, RaftSnapshotBuilder, StorageIOError};
 use tokio::sync::{mpsc, watch};
 
 use super::clock::Clock;
@@ -124,7 +124,9 @@ impl Inner {
     fn apply(&self, entries: Vec<Entry>) -> Result<Vec<Outcomes>, StoreError> {
         let mut replies = Vec::with_capacity(entries.len());
         let mut group = Group::default();
-        for entry in entries {
+        let first = self.mark.borrow().last_applied.next_index();
+        for (next, entry) in (first..).zip(entries) {
+            assert_eq!(entry.log_id.index, next, "Raft entries must be applied in order and without gaps");
             let (mut count, mut has_pin) = (0, false);
             let log_id = entry.log_id;
             match entry.payload {
@@ -170,6 +172,7 @@ impl Inner {
             _ => None,
         };
         let mut applied = dfs_meta::apply(&latest, &group.commands).map_err(damaged)?;
+        assert_eq!(applied.outcomes.len(), group.commands.len(), "every command must have one outcome");
         for ((command, outcome), changed) in group.commands.iter().zip(&applied.outcomes).zip(&mut applied.changed) {
             let locked = dfs_meta::machine::effects::locked_file(&command.body).filter(|_| outcome.is_ok());
             changed.extend(locked.map(dfs_proto::msg::watches::locks_of));
@@ -274,7 +277,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let few = batches().map(|batch| batch.len()).sum::<usize>() <= HERE_BYTES_MAX
             && batches().map(|batch| batch.count()).sum::<usize>() <= HERE_COMMANDS_MAX;
         if few && self.0.state.takes_writes() {
-            return self.0.apply(entries).map_err(|error| self.failed(format!("{WHAT}: {error}")));
+            let applied = self.0.fail.stop_on_panic(WHAT, || self.0.apply(entries));
+            return applied.map_err(|error| self.failed(format!("{WHAT}: {error}")));
         }
         self.on_disk(WHAT, move |inner| inner.apply(entries)).await
     }
@@ -296,6 +300,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     ) -> Result<(), StorageError> {
         let (meta, last) = (meta.clone(), meta.last_log_id);
         self.on_disk("failed to install a Raft snapshot", move |inner| {
+            let applied = inner.mark.borrow().last_applied;
+            assert!(applied <= last, "a Raft snapshot at {last:?} would undo the entries up to {applied:?}");
             inner.exports.clear();
             let mark = inner.snapshots.install(&meta, &snapshot, &inner.state)?;
             inner.clock.observe(mark.now);

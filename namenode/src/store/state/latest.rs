@@ -12,6 +12,7 @@ use dfs_proto::version::{PREVIOUS_STATE_VERSION, STATE_VERSION};
 use rocksdb::{BoundColumnFamily, Direction, IteratorMode, ReadOptions, WriteBatch};
 
 use super::{CHECKS_KEY, CHECKS_MAX, Generation, HASH_KEY, MARK_KEY, VERSION_KEY, between, fault, up_to, visit_rows};
+use crate::store::hash::StateHash;
 use crate::store::{StoreError, db};
 
 /// A command reads the tables of many features that may be unused. After this many reads of a table, it pays to check
@@ -28,6 +29,8 @@ pub struct Latest {
     /// By `Table as usize`.
     read: RefCell<[Known; Table::ALL.len()]>,
     options: ReadOptions,
+    /// The state hash when this view was created.
+    hash: StateHash,
 }
 
 /// What was read of one table.
@@ -42,7 +45,8 @@ struct Known {
 impl Latest {
     pub(super) fn new(generation: Arc<Generation>) -> Latest {
         let read = RefCell::new(std::array::from_fn(|_| Known::default()));
-        Latest { generation, read, options: ReadOptions::default() }
+        let hash = generation.hashes.lock().now;
+        Latest { generation, read, options: ReadOptions::default(), hash }
     }
 
     /// The column family for one read. `None` if the table is known to have no rows.
@@ -67,7 +71,7 @@ impl Latest {
     ///
     /// `check`: the log asks at this entry, and before these changes, for the hash of the state.
     pub fn write(self, changes: &[Change], mark: &[u8], check: Option<u64>) -> Result<(), StoreError> {
-        let Latest { generation, read, options } = self;
+        let Latest { generation, read, options, hash } = self;
         let read = read.into_inner();
         let mut batch = WriteBatch::default();
         let meta = &generation.table(Table::Meta)?;
@@ -82,6 +86,7 @@ impl Latest {
             }
         }
         let mut hashes = generation.hashes.lock().clone();
+        assert!(hashes.now == hash, "the state must have only one writer at a time");
         if let Some(index) = check {
             hashes.checks.push((index, hashes.now));
             let surplus = hashes.checks.len().saturating_sub(CHECKS_MAX);
@@ -168,6 +173,16 @@ impl View for Latest {
 mod tests {
     use super::*;
     use crate::store::state::StateStore;
+
+    #[test]
+    #[should_panic(expected = "only one writer")]
+    fn a_view_that_missed_a_write_cannot_write() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = StateStore::open(dir.path()).unwrap();
+        let (stale, row) = (store.latest(), Change { table: Table::Locks, key: vec![1], value: Some(vec![2]) });
+        store.latest().write(&[row], b"mark", None).unwrap();
+        let _ = stale.write(&[], b"mark", None);
+    }
 
     #[test]
     fn an_empty_table_is_not_read_again_and_deleted_rows_hide_no_later_row() {
