@@ -13,19 +13,20 @@ use dfs_proto::limits::NODE_NAME_MAX;
 use dfs_proto::{ClusterId, NodeId, PeerIdentity, Role};
 use dfs_rpc::address::require_resolved;
 use dfs_rpc::encryption::Encryption;
-use dfs_rpc::{Network, TlsFiles, other_addresses};
-use serde::de::IgnoredAny;
-use serde::{Deserialize, Deserializer, Serialize, Serializer};
+use dfs_rpc::other_addresses::OtherAddresses;
+use dfs_rpc::{Network, TlsFiles};
+use serde::de::Error;
+use serde::{Deserialize, Deserializer, Serialize};
 
 /// Everything a datanode is told. Relative paths are taken from the folder of the file.
-#[derive(Clone, PartialEq, Serialize, Deserialize, Debug)]
+#[derive(Clone, Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
     /// The number in this node's certificate.
     pub node: NodeId,
     /// For people, in logs.
     pub name: String,
-    #[serde(serialize_with = "as_text", deserialize_with = "from_text")]
+    #[serde(deserialize_with = "from_text")]
     pub cluster: ClusterId,
     /// The node's own folder: identity, lock, and what it knows of its volumes.
     pub data_dir: PathBuf,
@@ -39,12 +40,11 @@ pub struct Config {
     #[serde(default)]
     pub bulk_tcp: bool,
     /// What others dial, where it is not `listen`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[serde(deserialize_with = "dfs_rpc::address::deserialize_optional")]
+    #[serde(default, deserialize_with = "dfs_rpc::address::deserialize_optional")]
     pub advertise: Option<SocketAddr>,
     /// What fails together with this node: its rack, or the room, or whatever a switch or a power strip is called.
     /// Copies of a chunk go to different ones as far as there are any. Nodes without it are in one rack.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[serde(default)]
     pub rack: String,
     pub namenodes: Vec<NamenodeAddr>,
     pub tls: TlsFiles,
@@ -71,6 +71,18 @@ pub struct Config {
     /// `prepare`, so they must be there.
     #[serde(default)]
     pub must_exist: bool,
+    /// The storage class of each volume that the file lists.
+    #[serde(default, deserialize_with = "by_volume")]
+    pub classes: BTreeMap<PathBuf, Class>,
+    /// The node's addresses in other networks.
+    #[serde(default)]
+    pub also_advertise: OtherAddresses,
+    /// The key commands for the volumes.
+    #[serde(default)]
+    pub encryption: Encryption,
+    /// The top-level keys that begin with `http` or `slow`.
+    #[serde(skip)]
+    pub monitoring: Settings,
     /// What its connections go over; a file does not say, and it is UDP.
     #[serde(skip)]
     pub network: Network,
@@ -83,39 +95,6 @@ pub struct NamenodeAddr {
     pub name: String,
     #[serde(with = "dfs_rpc::address")]
     pub addr: SocketAddr,
-}
-
-/// The key `classes` of `datanode.toml`: the storage class of each volume that it lists.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct VolumeClasses(pub(crate) BTreeMap<PathBuf, Class>);
-
-impl VolumeClasses {
-    /// Reads the key from the configuration file at `path`.
-    pub fn load(path: &Path) -> anyhow::Result<VolumeClasses> {
-        let text = dfs_rpc::config_file::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-        let path = std::path::absolute(path)?;
-        VolumeClasses::parse(&text, path.parent().unwrap_or(Path::new("/")))
-            .with_context(|| format!("invalid configuration in {}", path.display()))
-    }
-
-    fn parse(text: &str, base: &Path) -> anyhow::Result<VolumeClasses> {
-        #[derive(Deserialize)]
-        struct Keys {
-            #[serde(default)]
-            classes: BTreeMap<String, Vec<PathBuf>>,
-        }
-        let (IgnoredAny, Keys { classes }) =
-            dfs_rpc::config_file::parse_split(text, |key| key == "classes").map_err(anyhow::Error::msg)?;
-        let mut by_volume = BTreeMap::new();
-        for (name, dirs) in classes {
-            let class: Class = name.parse().map_err(|error| anyhow::anyhow!("`classes` has {name:?}, but {error}"))?;
-            for dir in dirs {
-                let before = by_volume.insert(base.join(&dir), class.clone());
-                ensure!(before.is_none(), "`classes` lists {} twice", dir.display());
-            }
-        }
-        Ok(VolumeClasses(by_volume))
-    }
 }
 
 mod default {
@@ -140,15 +119,8 @@ mod default {
     }
 }
 
-/// As [`Config::load_monitored`], with the table `[encryption]`. The public functions refuse that table, because their
-/// callers would create unencrypted directories.
-pub fn load_config(path: &Path) -> anyhow::Result<(Config, Settings, Encryption)> {
-    let (config, settings) = Config::load_except(path, &["classes", other_addresses::KEY, "encryption"])?;
-    Ok((config, settings, Encryption::load(path).map_err(anyhow::Error::msg)?))
-}
-
 impl Config {
-    /// A configuration with every default.
+    /// A configuration with every default, except that the node serves no HTTP.
     pub fn new(
         me: PeerIdentity,
         name: String,
@@ -176,34 +148,30 @@ impl Config {
             copy_parallel: 0,
             scrub_period_s: default::scrub_period_s(),
             must_exist: false,
+            classes: BTreeMap::new(),
+            also_advertise: OtherAddresses::default(),
+            encryption: Encryption::default(),
+            monitoring: Settings::off(),
             network: Network::Udp,
         }
     }
 
     /// Reads and checks `path`. An unknown key is an error.
     pub fn load(path: &Path) -> anyhow::Result<Config> {
-        Ok(Config::load_monitored(path)?.0)
-    }
-
-    /// As [`Config::load`], with the file's monitoring keys.
-    pub fn load_monitored(path: &Path) -> anyhow::Result<(Config, Settings)> {
-        Config::load_except(path, &["classes", other_addresses::KEY])
-    }
-
-    fn load_except(path: &Path, skipped: &[&str]) -> anyhow::Result<(Config, Settings)> {
         let text = dfs_rpc::config_file::read(path).with_context(|| format!("cannot read {}", path.display()))?;
         // Absolute, so that what is noted about a volume does not depend on where the node is started.
         let path = std::path::absolute(path)?;
         let (base, place) =
             (path.parent().unwrap_or(Path::new("/")), || format!("invalid configuration in {}", path.display()));
-        let (mut config, settings): (Config, _) = Settings::split_except(&text, base, skipped).with_context(place)?;
-        config.resolve(base);
-        config.check().with_context(place)?;
+        let (config, monitoring) = Settings::split(&text, base).with_context(place)?;
+        let mut config = Config { monitoring, ..config };
+        config.encryption.locate(&path)?;
+        config.resolve(base).and_then(|()| config.check()).with_context(place)?;
         ensure!(
-            settings.http_cert.is_none() && settings.http_hosts.is_empty(),
+            config.monitoring.http_cert.is_none() && config.monitoring.http_hosts.is_empty(),
             "http_cert, http_key and http_hosts are for the console, which only namenodes serve"
         );
-        Ok((config, settings))
+        Ok(config)
     }
 
     /// Refuses values out of their bounds.
@@ -244,20 +212,36 @@ impl Config {
         self.data_dir.join("volume1")
     }
 
-    fn resolve(&mut self, base: &Path) {
+    fn resolve(&mut self, base: &Path) -> anyhow::Result<()> {
         let paths = [&mut self.data_dir, &mut self.tls.ca, &mut self.tls.cert, &mut self.tls.key];
         for path in paths.into_iter().chain(&mut self.volumes) {
             *path = base.join(&*path);
         }
+        for (dir, class) in std::mem::take(&mut self.classes) {
+            // Two spellings can name one directory.
+            ensure!(self.classes.insert(base.join(&dir), class).is_none(), "`classes` lists {} twice", dir.display());
+        }
+        Ok(())
     }
 }
 
-fn as_text<T: Display, S: Serializer>(value: &T, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_str(value)
+/// Inverts the table `[classes]`, which lists the volumes of each class.
+fn by_volume<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<PathBuf, Class>, D::Error> {
+    let mut classes = BTreeMap::new();
+    for (name, dirs) in BTreeMap::<String, Vec<PathBuf>>::deserialize(deserializer)? {
+        let invalid = |error| D::Error::custom(format!("`classes` has {name:?}, but {error}"));
+        let class: Class = name.parse().map_err(invalid)?;
+        for dir in dirs {
+            if classes.insert(dir.clone(), class.clone()).is_some() {
+                return Err(D::Error::custom(format!("`classes` lists {} twice", dir.display())));
+            }
+        }
+    }
+    Ok(classes)
 }
 
 fn from_text<'de, T: FromStr<Err: Display>, D: Deserializer<'de>>(deserializer: D) -> Result<T, D::Error> {
-    String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
+    String::deserialize(deserializer)?.parse().map_err(D::Error::custom)
 }
 
 #[cfg(test)]
@@ -292,20 +276,38 @@ mod tests {
         let path = dir.path().join("datanode.toml");
         let load = |classes: &str| {
             std::fs::write(&path, format!("{SAMPLE}\n{classes}")).unwrap();
-            Config::load(&path).unwrap();
-            VolumeClasses::load(&path).map_err(|error| format!("{error:#}"))
+            Config::load(&path).map(|config| config.classes).map_err(|error| format!("{error:#}"))
         };
-        assert_eq!(load(""), Ok(VolumeClasses::default()));
-        let classes = load("[classes]\nSSD = ['fast']\nhdd = ['/mnt/a', '/mnt/b']").unwrap().0;
+        assert_eq!(load(""), Ok(BTreeMap::new()));
+        let classes = load("[classes]\nSSD = ['fast']\nhdd = ['/mnt/a', '/mnt/b']").unwrap();
         assert_eq!((classes.len(), classes[&dir.path().join("fast")].as_str()), (3, "ssd"));
         assert!(load("classes = { ssd = ['a'], hdd = ['a'] }").unwrap_err().contains("twice"));
         assert!(load("classes = { 'a b' = ['a'] }").unwrap_err().contains("letters"));
     }
 
     #[test]
-    fn what_is_written_is_read_back() {
-        let config: Config = toml::from_str(SAMPLE).unwrap();
-        assert_eq!(toml::from_str::<Config>(&toml::to_string(&config).unwrap()).unwrap(), config);
+    fn one_load_reads_and_checks_the_keys_of_every_part() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("datanode.toml");
+        let load = |keys: &str| {
+            std::fs::write(&path, format!("{SAMPLE}\n{keys}")).unwrap();
+            Config::load(&path).map_err(|error| format!("{error:#}"))
+        };
+        let table = "[encryption]\nwrap_command = 'tee wrapped | tr 0-9a-f g-v'\nunwrap_command = 'tr g-v 0-9a-f'";
+        let config = load(&format!("http_listen = 'off'\nalso_advertise = ['192.0.2.1:7']\n{table}")).unwrap();
+        assert_eq!(config.monitoring, Settings::off());
+        assert_eq!(config.also_advertise.checked().unwrap(), [SocketAddr::from(([192, 0, 2, 1], 7))]);
+        config.encryption.prepare(&config.data_dir).unwrap();
+        assert!(dir.path().join("wrapped").exists(), "the commands run beside the file");
+        for (keys, cause) in [
+            (&*format!("{table}\ntimeout_s = '11 min'"), "timeout_s must be 1 to 600"),
+            (&*format!("{table}\nalso_advertise = []"), "is a top-level key"),
+            (&*format!("{table}\nwrap = 'a'"), "unknown key `wrap`"),
+            ("wrap_command = 'a'", "belongs in a [encryption] section"),
+            ("http_hosts = ['a']", "only namenodes serve"),
+        ] {
+            assert!(load(keys).unwrap_err().contains(cause), "{keys}");
+        }
     }
 
     #[test]

@@ -3,7 +3,6 @@
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
 use dfs_proto::{ChunkId, Epoch, FrameHeader};
-use dfs_rpc::encryption::Encryption;
 
 use crate::config::Config;
 use crate::store::{Incoming, Store, forget_unused_default_volume};
@@ -21,10 +20,10 @@ pub struct Import {
 
 impl Import {
     /// Creates and locks the datanode's directories. They may have only the replicas of an import with the same epoch.
-    pub fn open(config: &Config, encryption: Encryption, epoch: Epoch) -> anyhow::Result<Import> {
+    pub fn open(config: &Config, epoch: Epoch) -> anyhow::Result<Import> {
         config.check()?;
         forget_unused_default_volume(config).context("cannot check whether the default volume is unused")?;
-        let store = Store::open_with(&Config { must_exist: false, ..config.clone() }, encryption)?;
+        let store = Store::open(&Config { must_exist: false, ..config.clone() })?;
         store.scan();
         for volume in store.volume_status() {
             if let Some(reason) = volume.failed {

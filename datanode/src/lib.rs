@@ -37,12 +37,10 @@ mod store;
 mod stripe;
 mod upkeep;
 
-pub use config::load_config;
-pub use config::{Config, NamenodeAddr, VolumeClasses};
+pub use config::{Config, NamenodeAddr};
 pub use confirmation::save_confirmed_keys;
 pub use import::Import;
-pub use run::run_with_encryption;
-pub use run::{prepare, run, run_monitored};
+pub use run::{prepare, run};
 #[cfg(any(test, fuzzing))]
 pub use store::fuzz;
 pub use store::{FileReport, VerifyError, directories, verify_file};

@@ -2,8 +2,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use dfs_metrics::{Listener, Router, Settings};
-use dfs_rpc::encryption::Encryption;
+use dfs_metrics::{Listener, Router};
 use dfs_rpc::endpoint::data_server;
 use dfs_rpc::{Endpoint, Pool, Tls, duplicates, serve};
 use futures::future::BoxFuture;
@@ -12,7 +11,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
-use crate::config::{Config, VolumeClasses};
+use crate::config::Config;
 use crate::monitoring::Monitor;
 use crate::node::Node;
 use crate::orders::{self, Orders};
@@ -36,50 +35,23 @@ pub fn prepare(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Runs a datanode until `shutdown`, then stops it in order.
+/// Runs a datanode until `shutdown`, then stops it in order. It sends on `started` once it listens, before it has
+/// scanned its volumes.
 ///
 /// Fails if the configuration, the certificate or the folders do not fit together, if the port is taken,
 /// or if a part of the node ends that should not.
-pub fn run(config: Config, shutdown: CancellationToken) -> BoxFuture<'static, anyhow::Result<()>> {
-    run_monitored(config, Settings::off(), VolumeClasses::default(), oneshot::channel().0, shutdown)
-}
-
-/// As [`run`], which opens no HTTP port, with the metrics and the HTTP server that `settings` ask for, and with
-/// the storage classes of the configuration file.
-/// It sends on `started` once it listens, before it has scanned its volumes.
-pub fn run_monitored(
+pub fn run(
     config: Config,
-    settings: Settings,
-    classes: VolumeClasses,
-    started: oneshot::Sender<()>,
-    shutdown: CancellationToken,
-) -> BoxFuture<'static, anyhow::Result<()>> {
-    run_with_encryption(config, settings, classes, Encryption::default(), started, shutdown)
-}
-
-/// As [`run_monitored`], with the key commands of the configuration file.
-pub fn run_with_encryption(
-    config: Config,
-    settings: Settings,
-    classes: VolumeClasses,
-    encryption: Encryption,
     started: oneshot::Sender<()>,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, anyhow::Result<()>> {
     // A trait object, so that it is compiled here: docs/decisions.md, "Build".
-    Box::pin(live(config, settings, classes, encryption, started, shutdown))
+    Box::pin(live(config, started, shutdown))
 }
 
-async fn live(
-    config: Config,
-    settings: Settings,
-    classes: VolumeClasses,
-    encryption: Encryption,
-    started: oneshot::Sender<()>,
-    shutdown: CancellationToken,
-) -> anyhow::Result<()> {
+async fn live(config: Config, started: oneshot::Sender<()>, shutdown: CancellationToken) -> anyhow::Result<()> {
     config.check()?;
-    settings.apply();
+    config.monitoring.apply();
     let tls = Tls::load(&config.tls)?;
     let me = config.identity();
     ensure!(
@@ -90,13 +62,12 @@ async fn live(
     );
     duplicates::require_unmarked(&config.data_dir).map_err(anyhow::Error::msg)?;
     let opening = config.clone();
-    let store = tokio::task::spawn_blocking(move || Store::open_with(&opening, encryption))
-        .await?
-        .context("cannot open the chunk store")?;
-    store.configure_classes(classes)?;
+    let store =
+        tokio::task::spawn_blocking(move || Store::open(&opening)).await?.context("cannot open the chunk store")?;
+    store.configure_classes(&config.classes)?;
     let endpoint = data_server(&config.network, &tls, config.listen)
         .with_context(|| format!("cannot listen on {}", config.listen))?;
-    let listener = Listener::of_node(&settings, config.listen)?;
+    let listener = Listener::of_node(&config.monitoring, config.listen)?;
     let (orders, queues) = Orders::new();
     let addr = config.advertise.unwrap_or(endpoint.local_addr()?);
     let pool = Pool::new(endpoint.clone());

@@ -134,13 +134,10 @@ impl Store {
     ///
     /// Fails if a directory belongs to another node or is in use. A known volume that is missing or empty is kept as
     /// failed and is not created again. The store opens even if all volumes have failed, so that they can be replaced.
+    /// It fails, however, if a volume is locked and no other one is usable.
     pub fn open(config: &Config) -> anyhow::Result<Store> {
-        Store::open_with(config, Encryption::default())
-    }
-
-    /// As [`Store::open`], with key commands for the volumes. The node's own directory holds no data of users.
-    /// Also fails if a volume is locked and no other one is usable.
-    pub fn open_with(config: &Config, encryption: Encryption) -> anyhow::Result<Store> {
+        let encryption = config.encryption.clone();
+        // The node's own directory holds no data of users, so it is not encrypted.
         let home = open_home(config, &Encryption::default(), &config.data_dir)?;
         let mut register = Register::load(&config.data_dir)?;
         for dir in config.volumes.iter().filter(|dir| register.known(dir).is_some_and(|known| known.retired)) {

@@ -13,4 +13,4 @@ pub use restore::restore;
 pub use file::{Cipher, Label, Reader, resume};
 pub use full::{Catalog, Export};
 pub use plain::Plain;
-pub use restore::{KeyPolicy, KeyState, Restored, restore_onto};
+pub use restore::{KeyPolicy, KeyState, Restored};

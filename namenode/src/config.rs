@@ -8,8 +8,9 @@ use anyhow::{Context, bail};
 use dfs_metrics::Settings;
 use dfs_proto::ClusterId;
 use dfs_rpc::encryption::Encryption;
-use dfs_rpc::{Network, TlsFiles, other_addresses};
-use serde::{Deserialize, Serialize};
+use dfs_rpc::other_addresses::OtherAddresses;
+use dfs_rpc::{Network, TlsFiles};
+use serde::Deserialize;
 
 use crate::leader::Patience;
 use crate::raft::Member;
@@ -17,7 +18,7 @@ use crate::store::tuning::{CACHE_BYTES_MIN, THREADS_MAX, THREADS_MIN, Tuning};
 
 /// Everything a namenode is told from outside. An unknown key in the file is an error, because a
 /// misspelt setting that is silently ignored is worse than a refused start.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
     /// This namenode's number; never used again for another machine or another disk.
@@ -48,13 +49,22 @@ pub struct Config {
     /// Entries kept behind a snapshot, for followers that are only a little behind.
     #[serde(default = "default_log_keep_entries")]
     pub log_keep_entries: u64,
+    /// The node's addresses in other networks.
+    #[serde(default)]
+    pub also_advertise: OtherAddresses,
+    /// The key commands for the data directory.
+    #[serde(default)]
+    pub encryption: Encryption,
+    /// The top-level keys that begin with `http` or `slow`.
+    #[serde(skip)]
+    pub monitoring: Settings,
     /// What its connections go over; a file does not say, and it is UDP.
     #[serde(skip)]
     pub network: Network,
 }
 
 /// The resources of the metadata store. A setting that is absent follows the machine.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct StoreSettings {
     /// RocksDB's block cache, including indexes and filters.
@@ -64,7 +74,7 @@ pub struct StoreSettings {
 }
 
 /// Another namenode.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Peer {
     pub id: u64,
@@ -77,7 +87,7 @@ pub struct Peer {
 }
 
 /// Timers, all in milliseconds.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Timers {
     /// Leader to followers. Every append, with data or not, also times out after so long, so it has to
@@ -143,34 +153,20 @@ fn default_log_keep_entries() -> u64 {
     10_000
 }
 
-/// As [`Config::load_monitored`], with the table `[encryption]`. The public functions refuse that table, because their
-/// callers would create unencrypted directories.
-pub fn load_config(path: &Path) -> anyhow::Result<(Config, Settings, Encryption)> {
-    let (config, settings) = Config::load_except(path, &["encryption", other_addresses::KEY])?;
-    Ok((config, settings, Encryption::load(path).map_err(anyhow::Error::msg)?))
-}
-
 impl Config {
     /// Reads the file; relative paths in it are meant relative to the file's folder.
     pub fn load(path: &Path) -> anyhow::Result<Config> {
-        Ok(Config::load_monitored(path)?.0)
-    }
-
-    /// As [`Config::load`], with the file's monitoring keys.
-    pub fn load_monitored(path: &Path) -> anyhow::Result<(Config, Settings)> {
-        Config::load_except(path, &[other_addresses::KEY])
-    }
-
-    fn load_except(path: &Path, skipped: &[&str]) -> anyhow::Result<(Config, Settings)> {
         let text = dfs_rpc::config_file::read(path).with_context(|| format!("cannot read {}", path.display()))?;
         let base = path.parent().unwrap_or(Path::new("."));
-        let (mut config, settings): (Config, _) = Settings::split_except(&text, base, skipped)
+        let (config, monitoring) = Settings::split(&text, base)
             .with_context(|| format!("{} is not a valid namenode configuration", path.display()))?;
+        let mut config = Config { monitoring, ..config };
+        config.encryption.locate(path)?;
         for path in [&mut config.data_dir, &mut config.tls.ca, &mut config.tls.cert, &mut config.tls.key] {
             *path = base.join(&path);
         }
         config.check().with_context(|| format!("invalid configuration in {}", path.display()))?;
-        Ok((config, settings))
+        Ok(config)
     }
 
     /// Refuses settings that cannot work, before anything is opened.
@@ -291,6 +287,15 @@ mod tests {
         ] {
             assert!(load(&format!("{GOOD}\n{bad}")).is_err(), "{bad}");
         }
+    }
+
+    #[test]
+    fn one_load_reads_the_keys_of_every_part() {
+        let keys = "http_listen = 'off'\nalso_advertise = ['192.0.2.1:7000']\n[encryption]\nwrap_command = 'a'";
+        let config = load(&format!("{GOOD}\n{keys}\nunwrap_command = 'b'")).unwrap();
+        assert_eq!(config.monitoring, Settings::off());
+        assert_eq!(config.also_advertise.checked().unwrap(), [SocketAddr::from(([192, 0, 2, 1], 7000))]);
+        assert!(format!("{:#}", load(&format!("{GOOD}\n{keys}")).unwrap_err()).contains("`unwrap_command`"));
     }
 
     #[test]

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use dfs_console::{
-    Certificate, Claims, Console, CutOff, Found, FullRun, HealthInput, LostFiles, Observation, Quotas, RefusedKeys,
-    RulesWithKeys, Site, Size, Source, Users,
+    Certificate, Claims, Console, CutOff, Found, FullRun, HealthInput, HealthRules, LostFiles, Observation, Quotas,
+    RefusedKeys, Site, Size, Source, Users,
 };
 use dfs_meta::inspect::history::lists;
 use dfs_meta::inspect::query::{domains, fullest, owners};
@@ -52,10 +52,10 @@ const SNAPSHOTS_SHOWN: usize = 200;
 pub fn create(
     namenode: &Arc<Namenode>,
     endpoint: &Endpoint,
-    settings: &Settings,
     http: Option<SocketAddr>,
-    rules: RulesWithKeys,
+    rules: HealthRules,
 ) -> Arc<Console> {
+    let settings = &namenode.process.config.monitoring;
     let machine = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let site = http.map(|addr| Site {
         namenode: namenode.process.config.name.clone(),
@@ -70,7 +70,7 @@ pub fn create(
         runtime: Handle::current(),
         sizes: Arc::default(),
     };
-    let console = Arc::new(Console::with_rules(Box::new(source), rules, site));
+    let console = Arc::new(Console::new(Box::new(source), rules, site));
     namenode.process.console.get_or_init(|| Arc::downgrade(&console));
     console
 }
@@ -84,9 +84,9 @@ pub fn uses_https(settings: &Settings, addr: SocketAddr) -> bool {
 pub fn serve_http(
     listener: Listener,
     namenode: &Arc<Namenode>,
-    settings: &Settings,
     console: Option<&Arc<Console>>,
 ) -> anyhow::Result<Server> {
+    let settings = &namenode.process.config.monitoring;
     let config = || match settings.http_cert.as_ref().zip(settings.http_key.as_ref()) {
         Some((cert, key)) => dfs_rpc::https_config(cert, key),
         None => namenode.process.credentials.tls.https_config(),

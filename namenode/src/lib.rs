@@ -29,12 +29,9 @@ mod synthetic;
 mod ticks;
 mod workers;
 
-pub use config::load_config;
 pub use config::{Config, Peer, StoreSettings, Timers};
 pub use console::uses_https;
-pub use recover::prepare_directory;
 pub use recover::{Left, look, recover};
-pub use run::run_with_rules;
-pub use run::{run, run_monitored};
+pub use run::run;
 pub use synthetic::files::synthesize_files;
 pub use synthetic::synthesize;

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, ensure};
 use dfs_proto::{NodeId, PeerIdentity, Role, Timestamp};
-use dfs_rpc::encryption::{Encryption, Prepared, contents};
+use dfs_rpc::encryption::contents;
 use dfs_rpc::{Home, Tls};
 
 use crate::config::Config;
@@ -44,12 +44,10 @@ pub fn recover(config: &Config) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Unlocks the data directory, or creates it if it is to be encrypted. Must precede a start or a restore.
-pub fn prepare_directory(config: &Config, encryption: &Encryption) -> anyhow::Result<()> {
-    if let new @ Prepared::New(Some(_)) = encryption.prepare(&config.data_dir)? {
-        new.create_or_open(&config.data_dir, own_identity(config)?).context("cannot use the data directory")?;
-    }
-    Ok(())
+/// Unlocks and opens the data directory, or creates it, encrypted if the configuration says so.
+pub fn create_or_open_directory(config: &Config, me: PeerIdentity) -> anyhow::Result<Home> {
+    let prepared = config.encryption.prepare(&config.data_dir)?;
+    prepared.create_or_open(&config.data_dir, me).context("cannot use the data directory")
 }
 
 /// The folder, locked: a running namenode has it.

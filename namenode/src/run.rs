@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use dfs_console::{HealthRules, RulesWithKeys, ignoring_keys};
+use dfs_console::HealthRules;
 use dfs_meta::Event;
-use dfs_metrics::{Listener, Settings};
+use dfs_metrics::Listener;
 use dfs_proto::{NodeId, Plane, Role};
 use dfs_rpc::encryption::contents;
-use dfs_rpc::{Endpoint, Home, Pool, Tls, duplicates};
+use dfs_rpc::{Endpoint, Pool, Tls, duplicates};
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -25,6 +25,7 @@ use crate::leader::Watches;
 use crate::namenode::Namenode;
 use crate::process::Process;
 use crate::raft::{Consensus, Links, Options, RaftServer};
+use crate::recover::create_or_open_directory;
 use crate::server::Server;
 use crate::server::groups::Groups;
 use crate::store::StoreError;
@@ -37,48 +38,30 @@ const DRAIN: Duration = Duration::from_secs(3);
 /// Hints between applying and the workers; see `Event`.
 const EVENTS: usize = 16_384;
 
-/// Runs a namenode until `shutdown`, then stops it in order.
+/// Runs a namenode until `shutdown`, then stops it in order. With `rules` it also runs the web console. It sends on
+/// `started` once it listens, with or without a leader.
 ///
 /// # Errors
 /// When it cannot start (configuration, certificate, data folder, port, damaged store), or when its
 /// store fails while it runs: it must then not go on.
-pub fn run(config: Config, shutdown: CancellationToken) -> BoxFuture<'static, anyhow::Result<()>> {
-    run_monitored(config, Settings::off(), None, oneshot::channel().0, shutdown)
-}
-
-/// As [`run`], which opens no HTTP port, with the metrics and the HTTP server that `settings` ask for.
-/// With `rules` it also runs the web console. It sends on `started` once it listens, with or without a leader.
-pub fn run_monitored(
+pub fn run(
     config: Config,
-    settings: Settings,
     rules: Option<HealthRules>,
     started: oneshot::Sender<()>,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, anyhow::Result<()>> {
-    run_with_rules(config, settings, rules.map(ignoring_keys), started, shutdown)
-}
-
-/// As [`run_monitored`], with rules that know which keys the cluster refuses.
-pub fn run_with_rules(
-    config: Config,
-    settings: Settings,
-    rules: Option<RulesWithKeys>,
-    started: oneshot::Sender<()>,
-    shutdown: CancellationToken,
-) -> BoxFuture<'static, anyhow::Result<()>> {
     // A trait object, so that it is compiled here: docs/decisions.md, "Build".
-    Box::pin(live(config, settings, rules, started, shutdown))
+    Box::pin(live(config, rules, started, shutdown))
 }
 
 async fn live(
     config: Config,
-    settings: Settings,
-    rules: Option<RulesWithKeys>,
+    rules: Option<HealthRules>,
     started: oneshot::Sender<()>,
     shutdown: CancellationToken,
 ) -> anyhow::Result<()> {
     config.check()?;
-    settings.apply();
+    config.monitoring.apply();
     let Timers { datanode_vanished_ms: vanished_ms, datanode_dead_ms: dead_ms, .. } = config.timers;
     if vanished_ms > dead_ms && vanished_ms != Timers::default().datanode_vanished_ms {
         warn!(vanished_ms, dead_ms, "datanode_vanished_ms has no effect, because it exceeds datanode_dead_ms");
@@ -94,12 +77,12 @@ async fn live(
         "the certificate belongs to cluster {}; check `cluster` and `tls` in the configuration",
         me.cluster
     );
-    let home = Home::create_or_open(&config.data_dir, me).context("cannot use the data directory")?;
+    let home = create_or_open_directory(&config, me)?;
     duplicates::require_unmarked(home.path()).map_err(anyhow::Error::msg)?;
     let config = Config { data_dir: contents(&home), ..config };
     let meta = Endpoint::server_on(&config.network, &tls, config.listen, &[Plane::Meta])?;
     let raft = Endpoint::server_on(&config.network, &tls, config.raft_listen, &[Plane::Raft])?;
-    let listener = Listener::of_node(&settings, config.listen)?;
+    let listener = Listener::of_node(&config.monitoring, config.listen)?;
 
     let background = Background::start(&config.network).context("cannot start the background threads")?;
     let fail = FailStop::default();
@@ -118,8 +101,8 @@ async fn live(
         })
     })?;
     let http_addr = listener.as_ref().map(Listener::addr);
-    let console = rules.map(|rules| console::create(&namenode, &meta, &settings, http_addr, rules));
-    let serve_http = |listener| console::serve_http(listener, &namenode, &settings, console.as_ref());
+    let console = rules.map(|rules| console::create(&namenode, &meta, http_addr, rules));
+    let serve_http = |listener| console::serve_http(listener, &namenode, console.as_ref());
     let http = listener.map(serve_http).transpose()?;
     let mut servers = JoinSet::new();
     let server = Arc::new(Server::new(namenode.clone(), background.handle()));

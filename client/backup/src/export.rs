@@ -25,7 +25,7 @@ pub struct Exported {
 /// Uploads the rows of a backup that has begun, and completes its pin. `dfs` is the group's handle.
 pub async fn store(repository: &Repository, group: GroupId, dfs: &Dfs, begun: BackupManifest) -> Result<Exported> {
     let version = dfs_client::api::upgrade::state_version(dfs).await?;
-    let (name, mut export) = (&begun.name, Export::of_version(&begun, version).map_err(failed)?);
+    let (name, mut export) = (&begun.name, Export::new(&begun, version).map_err(failed)?);
     let (mut parts, mut chunks, mut full) = (Vec::new(), ChunkList::new()?, None);
     let suffix = if group.is_first() { String::new() } else { format!("-g{group}") };
     // With a full store the run still reads all rows, because they show which leftovers it can delete.

@@ -5,11 +5,10 @@ use std::sync::atomic::Ordering;
 
 use dfs_client::Result;
 use dfs_datanode::Import;
-use dfs_namenode::backup::{Homes, KeyPolicy, Reader, Restored, restore_onto};
+use dfs_namenode::backup::{Homes, KeyPolicy, Reader, Restored, restore};
 use dfs_proto::NodeId;
 use dfs_proto::msg::group::NamenodeAddr;
 use dfs_proto::msg::groups::GroupId;
-use dfs_rpc::encryption::Encryption;
 use futures::{StreamExt, TryStreamExt, stream};
 use parking_lot::Mutex;
 
@@ -22,7 +21,6 @@ use crate::{PARALLEL, Progress, blocking, failed, invalid, node_failed, spawned}
 /// The namenode that gets the metadata of its group.
 pub struct Seed {
     pub config: dfs_namenode::Config,
-    pub encryption: Encryption,
     pub alone: bool,
     /// With `None`, the keys are as in the backup.
     pub keys: Option<KeyPolicy>,
@@ -55,27 +53,12 @@ impl Repository {
         self.with_metadata(manifest, group, identity, |input| Ok(Reader::new(input)?.manifest.namenodes)).await
     }
 
-    /// Returns the names of the other namenodes, which must start empty. Unlike the commands, this disables no key, so
-    /// the caller must repeat every revocation since the backup.
-    pub async fn restore_namenode(
-        &self,
-        manifest: &Manifest,
-        identity: &Identity,
-        without: &[NodeId],
-        config: dfs_namenode::Config,
-        encryption: Encryption,
-        alone: bool,
-    ) -> Result<Vec<String>> {
-        let seed = Seed { config, encryption, alone, keys: None };
-        Ok(self.restore_group(manifest, identity, without, seed).await?.others)
-    }
-
     pub async fn restore_group(
         &self,
         manifest: &Manifest,
         identity: &Identity,
         without: &[NodeId],
-        Seed { config, encryption, alone, keys }: Seed,
+        Seed { config, alone, keys }: Seed,
     ) -> Result<Restored> {
         self.require_cluster(&config.cluster)?;
         // The groups are restored one by one, and must agree on which keys work.
@@ -85,8 +68,7 @@ impl Repository {
         let homes = manifest.homes(without)?;
         self.verify(manifest, &Depth::Sizes, &Progress::default()).await?;
         self.with_metadata(manifest, GroupId::of_namenode(NodeId(config.node)), identity, move |input| {
-            dfs_namenode::prepare_directory(&config, &encryption)?;
-            restore_onto(&config, input, alone, Some(&homes), keys)
+            restore(&config, input, alone, Some(&homes), keys)
         })
         .await
     }
@@ -98,7 +80,6 @@ impl Repository {
         identity: &Identity,
         without: &[NodeId],
         config: dfs_datanode::Config,
-        encryption: Encryption,
         progress: &Progress,
     ) -> Result<()> {
         self.require_cluster(&config.cluster.to_string())?;
@@ -114,9 +95,7 @@ impl Repository {
             let bytes = own_entries(*group, index).await?.iter().map(|entry| u64::from(entry.piece.len)).sum();
             progress.total_bytes.fetch_add(bytes, Ordering::Relaxed);
         }
-        let import = Arc::new(Mutex::new(
-            blocking(move || Import::open(&config, encryption, epoch).map_err(node_failed)).await?,
-        ));
+        let import = Arc::new(Mutex::new(blocking(move || Import::open(&config, epoch).map_err(node_failed)).await?));
         for (group, index) in &manifest.indexes {
             self.import(&import, &own_entries(*group, index).await?, identity, progress).await?;
         }

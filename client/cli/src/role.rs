@@ -5,6 +5,7 @@ use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
 
 use dfs_proto::PeerIdentity;
+use dfs_rpc::other_addresses::OtherAddresses;
 use dfs_rpc::{HomeError, Tls, TlsFiles};
 use futures::future::select_all;
 use tokio::signal::unix::{SignalKind, signal};
@@ -12,9 +13,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::error::{Exit, Failure, Result};
 
-/// Reads the addresses that a node has in other networks.
-pub fn load_other_addresses(path: &Path, me: PeerIdentity, listen: SocketAddr) -> Result {
-    dfs_rpc::other_addresses::load_own(path, me, listen).map_err(|error| bad_config(path, &anyhow::Error::msg(error)))
+/// Records the addresses that a node has in other networks. `path` is its configuration file.
+pub fn learn_own_addresses(path: &Path, addrs: &OtherAddresses, me: PeerIdentity, listen: SocketAddr) -> Result {
+    addrs.learn_as_own(me, listen).map_err(|error| bad_config(path, &anyhow::Error::msg(error)))
 }
 
 /// Cancelled by SIGTERM, SIGINT or, unless the process was started under `nohup`, SIGHUP.

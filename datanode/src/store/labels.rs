@@ -11,7 +11,6 @@ use dfs_rpc::small_file;
 
 use super::volume::Volume;
 use super::{Store, VolumeError};
-use crate::config::VolumeClasses;
 
 const NAME: &str = "CLASSES";
 
@@ -51,12 +50,12 @@ impl Labels {
 
 impl Store {
     /// Applies the `classes` of the configuration file.
-    pub fn configure_classes(&self, classes: VolumeClasses) -> anyhow::Result<()> {
-        for dir in classes.0.keys() {
+    pub fn configure_classes(&self, classes: &BTreeMap<PathBuf, Class>) -> anyhow::Result<()> {
+        for dir in classes.keys() {
             let is_known = self.register.lock().known(dir).is_some();
             ensure!(is_known, "`classes` lists {}, which is not a volume of this datanode", dir.display());
         }
-        self.labels.write().configured = classes.0;
+        self.labels.write().configured = classes.clone();
         Ok(())
     }
 

@@ -128,6 +128,8 @@ fn describes(header: &Header, replica: &Replica) -> bool {
 #[derive(Clone, Debug)]
 pub struct FileReport {
     pub path: PathBuf,
+    /// The format version of the file.
+    pub version: u16,
     pub header: Header,
     /// Whole frames from the start, and the bytes in them.
     pub frames: u32,
@@ -172,7 +174,14 @@ pub fn verify_file(path: &Path) -> Result<FileReport, VerifyError> {
     if header.state == State::Damaged {
         problems.push(format!("marked as damaged after byte {}", header.whole));
     }
-    Ok(FileReport { path: path.to_owned(), header, frames: walk.frames, whole: walk.len, problems })
+    Ok(FileReport {
+        path: path.to_owned(),
+        version: file.version(),
+        header,
+        frames: walk.frames,
+        whole: walk.len,
+        problems,
+    })
 }
 
 impl FileReport {
@@ -190,10 +199,7 @@ impl fmt::Display for FileReport {
             State::Damaged => "damaged",
         };
         writeln!(f, "{}", self.path.display())?;
-        // The report is a released struct, and cannot get a field for this.
-        if let Ok(file) = ChunkFile::open_read_only(&self.path, chunk) {
-            writeln!(f, "  chunk file version {}", file.version())?;
-        }
+        writeln!(f, "  chunk file version {}", self.version)?;
         writeln!(f, "  cluster    {cluster}")?;
         writeln!(f, "  chunk      {chunk}")?;
         writeln!(f, "  epoch      {epoch}")?;

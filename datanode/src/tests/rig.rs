@@ -148,7 +148,7 @@ impl Rig {
         let mut config = Config::new(me, format!("dn{node}"), self.data_dir(node), listen, namenodes, tls);
         config.heartbeat_interval_ms = self.heartbeat_interval_ms;
         let stop = CancellationToken::new();
-        let task = tokio::spawn(crate::run(config, stop.clone()));
+        let task = tokio::spawn(crate::run(config, tokio::sync::oneshot::channel().0, stop.clone()));
         self.namenode.heard.lock().last.remove(&node);
         let first = self.heard(node, |heartbeat| heartbeat.scanned && !heartbeat.leaving).await;
         // The second one tells that the answer to the first, with the keys, has been heard.

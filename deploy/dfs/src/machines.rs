@@ -405,7 +405,7 @@ mod tests {
         let grown = add(&layout, config, &["b2/10.0.0.9".parse().unwrap()], &with_tcp).unwrap();
         let offers_tcp = |node: &str| dfs_datanode::Config::load(&layout.dir.join(node)).unwrap().bulk_tcp;
         assert!(!offers_tcp("10.0.0.9/dn5/datanode.toml"), "--bulk-tcp has no effect");
-        let http = |node: &str| dfs_datanode::Config::load_monitored(&layout.dir.join(node)).unwrap().1.http_listen;
+        let http = |node: &str| dfs_datanode::Config::load(&layout.dir.join(node)).unwrap().monitoring.http_listen;
         assert_eq!(http("10.0.0.9/dn5/datanode.toml"), "10.0.0.9:9891".parse().unwrap());
         assert_eq!(http("10.0.0.3/dn3/datanode.toml"), dfs_metrics::Listen::Default);
         let rack = |node: &str| dfs_datanode::Config::load(&layout.dir.join(node)).unwrap().rack;

@@ -24,7 +24,7 @@ use crate::junctions::Junctions;
 use crate::login::{Logins, TOKEN_LIFETIME};
 use crate::lost::{self, LostFiles};
 use crate::record::Record;
-use crate::source::{HealthInput, HealthRules, Observation, Reason, RulesWithKeys, Source, ignoring_keys};
+use crate::source::{HealthInput, HealthRules, Observation, Reason, Source};
 use crate::{files, groups, map, mirrors, pages, quotas};
 
 /// The pages that browsers may ask for.
@@ -108,7 +108,7 @@ impl Health {
 
 pub struct Console {
     source: Box<dyn Source>,
-    rules: RulesWithKeys,
+    rules: HealthRules,
     /// `None` if this namenode serves no HTTP. It still records, and answers the other namenodes while it leads.
     pub(crate) site: Option<Site>,
     pub(crate) logins: Mutex<Logins>,
@@ -152,10 +152,6 @@ fn parse(text: &str) -> Result<Value, WireError> {
 
 impl Console {
     pub fn new(source: Box<dyn Source>, rules: HealthRules, site: Option<Site>) -> Console {
-        Console::with_rules(source, ignoring_keys(rules), site)
-    }
-
-    pub fn with_rules(source: Box<dyn Source>, rules: RulesWithKeys, site: Option<Site>) -> Console {
         Console {
             source,
             rules,

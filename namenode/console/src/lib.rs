@@ -35,8 +35,8 @@ pub use files::Size;
 pub use http::Site;
 pub use inventory::{Certificate, FullRun, Quotas};
 pub use lost::{LostFile, LostFiles};
+pub use source::RefusedKeys;
 pub use source::{
     Content, Count, Datanode, Found, HealthInput, HealthRules, Lead, Namenode, Observation, Reason, Source, Tally,
     Transfer,
 };
-pub use source::{RefusedKeys, RulesWithKeys, ignoring_keys};

@@ -20,7 +20,7 @@ use dfs_proto::msg::node::{Pace, ScrubStatus, VolumeStatus};
 use dfs_proto::msg::owners::OwnerUsage;
 use dfs_proto::msg::placement::VolumeLabel;
 use dfs_proto::msg::stripes::{StripeInfo, StripeStatus};
-use dfs_proto::{Attr, ChunkId, ErrorKind, InodeId, Name, NodeId, WireError};
+use dfs_proto::{Attr, ChunkId, InodeId, Name, NodeId, WireError};
 use futures::future::BoxFuture;
 use serde::Serialize;
 
@@ -46,101 +46,61 @@ pub trait Source: Send + Sync {
     fn browse(&self, path: Vec<Name>, after: u64) -> Answer<'_, Found>;
 
     /// The certificates with an end that this namenode knows, including its own.
-    fn certificates(&self) -> Answer<'_, Vec<Certificate>> {
-        unsupported()
-    }
+    fn certificates(&self) -> Answer<'_, Vec<Certificate>>;
 
-    fn quotas(&self) -> Answer<'_, Quotas> {
-        unsupported()
-    }
+    fn quotas(&self) -> Answer<'_, Quotas>;
 
     /// The `count` users and groups with the most data, each with the directory that counts it.
-    fn owners(&self, _count: usize) -> Answer<'_, Vec<(String, OwnerUsage)>> {
-        Box::pin(async { Ok(Vec::new()) })
-    }
+    fn owners(&self, count: usize) -> Answer<'_, Vec<(String, OwnerUsage)>>;
 
-    fn snapshots(&self) -> Answer<'_, Overview> {
-        unsupported()
-    }
+    fn snapshots(&self) -> Answer<'_, Overview>;
 
     /// Oldest first.
-    fn backups(&self) -> Answer<'_, Vec<BackupInfo>> {
-        unsupported()
-    }
+    fn backups(&self) -> Answer<'_, Vec<BackupInfo>>;
 
     /// Oldest first.
-    fn full_runs(&self) -> Answer<'_, Vec<FullRun>> {
-        unsupported()
-    }
+    fn full_runs(&self) -> Answer<'_, Vec<FullRun>>;
 
     /// The snapshots of mirrors, by directory and then oldest first.
-    fn mirror_snapshots(&self) -> Answer<'_, Vec<Snapshot>> {
-        unsupported()
-    }
+    fn mirror_snapshots(&self) -> Answer<'_, Vec<Snapshot>>;
 
     /// Only the leader answers.
-    fn lost_files(&self) -> Answer<'_, LostFiles> {
-        unsupported()
-    }
+    fn lost_files(&self) -> Answer<'_, LostFiles>;
 
     /// Continues to count these directories for a moment.
-    fn sizes(&self, _directories: Vec<InodeId>) -> Answer<'_, BTreeMap<InodeId, Size>> {
-        unsupported()
-    }
+    fn sizes(&self, directories: Vec<InodeId>) -> Answer<'_, BTreeMap<InodeId, Size>>;
 
-    fn claims(&self) -> Answer<'_, Claims> {
-        unsupported()
-    }
+    fn claims(&self) -> Answer<'_, Claims>;
 
     /// The mounts that have lost changes, or may have. Only the leader answers.
-    fn losses(&self) -> Answer<'_, Vec<dfs_proto::msg::write_behind::LostChanges>> {
-        unsupported()
-    }
+    fn losses(&self) -> Answer<'_, Vec<dfs_proto::msg::write_behind::LostChanges>>;
 
     /// The running datanodes that some nodes or clients cannot reach.
-    fn path_problems(&self) -> Vec<dfs_proto::msg::reachability::PathProblem> {
-        Vec::new()
-    }
+    fn path_problems(&self) -> Vec<dfs_proto::msg::reachability::PathProblem>;
 
     /// The active users, and the names of these keys.
-    fn users(&self, _keys: Vec<NodeId>) -> Answer<'_, Users> {
-        unsupported()
-    }
+    fn users(&self, keys: Vec<NodeId>) -> Answer<'_, Users>;
 
     /// The mounts whose sessions this namenode has ended since the last call.
-    fn take_cut_offs(&self) -> Vec<CutOff> {
-        Vec::new()
-    }
+    fn take_cut_offs(&self) -> Vec<CutOff>;
 
     /// The processes that were recently refused because their node already runs.
-    fn duplicates(&self) -> Vec<dfs_proto::msg::duplicates::Duplicate> {
-        Vec::new()
-    }
+    fn duplicates(&self) -> Vec<dfs_proto::msg::duplicates::Duplicate>;
 
     /// `None` unless this namenode leads.
-    fn refused_keys(&self) -> Option<RefusedKeys> {
-        None
-    }
+    fn refused_keys(&self) -> Option<RefusedKeys>;
 
     /// The clock that dates snapshots and backups. It can differ from this machine's.
-    fn cluster_time_ms(&self) -> Option<u64> {
-        None
-    }
+    fn cluster_time_ms(&self) -> Option<u64>;
 
     /// The other metadata groups. Only a namenode of group 0 lists any.
-    fn other_groups(&self) -> Result<Vec<GroupId>, WireError> {
-        Ok(Vec::new())
-    }
+    fn other_groups(&self) -> Result<Vec<GroupId>, WireError>;
 
     /// The junctions with their absolute paths.
-    fn junctions(&self) -> Answer<'_, Vec<(JunctionId, Vec<u8>)>> {
-        unsupported()
-    }
+    fn junctions(&self) -> Answer<'_, Vec<(JunctionId, Vec<u8>)>>;
 
     /// Sends a request to the leader of another group, with a deadline.
-    fn ask_group(&self, _group: GroupId, _request: ConsoleRequest) -> Answer<'_, ConsoleReply> {
-        unsupported()
-    }
+    fn ask_group(&self, group: GroupId, request: ConsoleRequest) -> Answer<'_, ConsoleReply>;
 
     /// The leader, if that is another namenode and this one is in contact with it.
     fn other_leader(&self) -> Option<NodeId>;
@@ -149,10 +109,6 @@ pub trait Source: Send + Sync {
     fn ask(&self, namenode: NodeId, request: ConsoleRequest) -> Answer<'_, ConsoleReply>;
 
     fn is_revoked(&self, certificate: NodeId) -> bool;
-}
-
-fn unsupported<T: 'static>() -> Answer<'static, T> {
-    Box::pin(async { Err(WireError::new(ErrorKind::NotSupported, "This namenode does not provide this page.")) })
 }
 
 /// The cluster as one namenode sees it at one moment.
@@ -264,20 +220,13 @@ pub struct HealthInput {
 }
 
 /// The rules of `dfs status`, which the program passes in. The map holds the datanodes' names. Worst reasons first.
-pub type HealthRules = Arc<dyn Fn(&HealthInput, &BTreeMap<NodeId, String>) -> Vec<Reason> + Send + Sync>;
+pub type HealthRules =
+    Arc<dyn Fn(&HealthInput, &BTreeMap<NodeId, String>, Option<&RefusedKeys>) -> Vec<Reason> + Send + Sync>;
 
 /// The keys of nodes that the cluster refuses.
 pub struct RefusedKeys {
     pub revoked: Vec<NodeId>,
     pub cutoffs: NodeKeys,
-}
-
-/// As [`HealthRules`], which cannot take a further argument because it is released.
-pub type RulesWithKeys =
-    Arc<dyn Fn(&HealthInput, &BTreeMap<NodeId, String>, Option<&RefusedKeys>) -> Vec<Reason> + Send + Sync>;
-
-pub fn ignoring_keys(rules: HealthRules) -> RulesWithKeys {
-    Arc::new(move |input: &HealthInput, names: &BTreeMap<NodeId, String>, _: Option<&RefusedKeys>| rules(input, names))
 }
 
 #[derive(Clone, Debug, Serialize)]

@@ -11,7 +11,6 @@ use dfs_meta::machine::backup::full::{Census, Stored};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::backup::{BackupManifest, BackupPage};
 use dfs_proto::msg::meta::{Answer, Query};
-use dfs_proto::version::STATE_VERSION;
 use dfs_proto::{ErrorKind, Extent, InodeId, WireError};
 
 use super::file::{Reader, Writer, table_named};
@@ -27,13 +26,8 @@ pub struct Export {
 }
 
 impl Export {
-    /// The cluster's upgrade must be finalized.
-    pub fn new(manifest: &BackupManifest) -> anyhow::Result<Export> {
-        Export::of_version(manifest, STATE_VERSION)
-    }
-
     /// `state_version` is that of the cluster's rows.
-    pub fn of_version(manifest: &BackupManifest, state_version: u32) -> anyhow::Result<Export> {
+    pub fn new(manifest: &BackupManifest, state_version: u32) -> anyhow::Result<Export> {
         let writer = Writer::new(Vec::new(), manifest, state_version)?;
         Ok(Export { writer, census: Census::default(), hash: StateHash::default(), expected_hash: manifest.state_hash })
     }

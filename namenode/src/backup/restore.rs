@@ -16,30 +16,20 @@ use dfs_proto::NodeId;
 use dfs_proto::msg::backup::BackupManifest;
 use dfs_proto::msg::confirmation::{ConfirmedKeys, NodeKeys};
 use dfs_proto::msg::groups::GroupId;
+use dfs_rpc::Tls;
 use dfs_rpc::encryption::contents;
 use dfs_rpc::node_keys::certified_ms;
 use dfs_rpc::tls::updates::generations;
-use dfs_rpc::{Home, Tls};
 
 use super::file::Reader;
 use crate::config::Config;
 use crate::raft::{self, Member};
-use crate::recover::own_identity;
+use crate::recover::{create_or_open_directory, own_identity};
 use crate::store::files::{remove_dir, sync_dir};
 use crate::store::state::StateStore;
 
 /// The directory in which the stores are built, so that a failed restore leaves no state.
 const STAGING: &str = "restoring";
-
-/// Restores a backup into this namenode, and returns its manifest and the names of the other members of the new group.
-/// These are the other voters of the backup, or none with `alone`. They must start with empty data directories.
-///
-/// # Errors
-/// A [`BackupError`](super::BackupError) if the backup cannot be read. Also if it belongs to another cluster, or if the
-/// namenode is running or has metadata.
-pub fn restore(config: &Config, input: impl Read, alone: bool) -> anyhow::Result<(BackupManifest, Vec<String>)> {
-    restore_onto(config, input, alone, None, None).map(|restored| (restored.manifest, restored.others))
-}
 
 pub struct Restored {
     pub manifest: BackupManifest,
@@ -106,8 +96,14 @@ fn saved_keys(state: &StateStore, wanted: &Restore<'_>, homes: &Homes) -> anyhow
     Ok(earlier.keeping(restored, time.secs.max(0) as u64 * 1000 + u64::from(time.nanos) / 1_000_000))
 }
 
-/// As [`restore`]. With `homes`, the datanodes have only what the restore of a full backup gives them.
-pub fn restore_onto(
+/// Restores a backup into this namenode. The other members of the new group are the other voters of the backup, or none
+/// with `alone`. They must start with empty data directories. With `homes`, the datanodes have only what the restore of
+/// a full backup gives them.
+///
+/// # Errors
+/// A [`BackupError`](super::BackupError) if the backup cannot be read. Also if it belongs to another cluster, or if the
+/// namenode is running or has metadata.
+pub fn restore(
     config: &Config,
     input: impl Read,
     alone: bool,
@@ -117,7 +113,7 @@ pub fn restore_onto(
     let me = own_identity(config)?;
     let mut reader = Reader::new(input)?;
     let manifest = reader.manifest.clone();
-    let (name, dir) = (&config.name, &config.data_dir);
+    let name = &config.name;
     ensure!(
         manifest.cluster == me.cluster,
         "the backup belongs to cluster {}, but {name} belongs to cluster {}",
@@ -125,7 +121,7 @@ pub fn restore_onto(
         me.cluster
     );
     let members = members(config, &manifest, alone)?;
-    let home = Home::create_or_open(dir, me).context("cannot use the data directory")?;
+    let home = create_or_open_directory(config, me)?;
     let dir = &contents(&home);
     let has_snapshot = fs::read_dir(dir.join("snapshots")).is_ok_and(|mut entries| entries.next().is_some());
     ensure!(

@@ -86,7 +86,7 @@ fn a_namenode_that_was_left_out_of_a_restore_stops_and_the_restored_ones_continu
         group.stop(index).unwrap();
         fs::remove_dir_all(group.data_dir(index)).unwrap();
     }
-    restore(group.config(0), &backup[..], false).unwrap();
+    restore(group.config(0), &backup[..], false, None, None).unwrap();
     let assert_stops = |group: &mut Group| {
         let reason = group.ended(2);
         assert!(reason.contains("nn3 is from before a restore"), "{reason}");
@@ -121,7 +121,7 @@ fn an_unsealed_replica_that_returns_in_safe_mode_counts_again_if_it_has_all_byte
     let backup = back_up(&group);
     group.stop(0).unwrap();
     fs::remove_dir_all(group.data_dir(0)).unwrap();
-    restore(group.config(0), &backup[..], false).unwrap();
+    restore(group.config(0), &backup[..], false, None, None).unwrap();
     group.restart(0);
 
     let client = group.client(Role::Client, 100);

@@ -90,6 +90,9 @@ impl Group {
             snapshot_log_entries: 10_000,
             log_keep_entries: 1000,
             store: dfs_namenode::StoreSettings::default(),
+            also_advertise: Default::default(),
+            encryption: Default::default(),
+            monitoring: dfs_metrics::Settings::off(),
             network: dfs_rpc::Network::Udp,
         };
         tune(&mut config);
@@ -201,7 +204,7 @@ impl Group {
         let task = runtime.spawn(async move {
             let deadline = Instant::now() + DEADLINE;
             loop {
-                match dfs_namenode::run(config.clone(), token.clone()).await {
+                match dfs_namenode::run(config.clone(), None, tokio::sync::oneshot::channel().0, token.clone()).await {
                     Err(error) if Instant::now() < deadline && is_still_held(&error) => {
                         tokio::task::yield_now().await;
                     }

@@ -69,19 +69,10 @@ impl Settings {
 
     /// Reads a configuration file into the role's keys and the monitoring keys. Paths are relative to `folder`.
     pub fn split<T: DeserializeOwned>(text: &str, folder: &Path) -> anyhow::Result<(T, Settings)> {
-        Settings::split_except(text, folder, &[])
-    }
-
-    /// As [`Settings::split`], without the top-level keys in `skipped`.
-    pub fn split_except<T: DeserializeOwned>(
-        text: &str,
-        folder: &Path,
-        skipped: &[&str],
-    ) -> anyhow::Result<(T, Settings)> {
         // By prefix, so that the error for a misspelt key lists the keys that resemble it.
         let is_own = |key: &str| key.starts_with("http") || key.starts_with("slow");
         let (config, mut settings): (T, Settings) =
-            config_file::parse_split_except(text, is_own, skipped).map_err(anyhow::Error::msg)?;
+            config_file::parse_split(text, is_own).map_err(anyhow::Error::msg)?;
         ensure!(
             settings.http_cert.is_some() == settings.http_key.is_some(),
             "set both http_cert and http_key, or neither"

@@ -24,15 +24,6 @@ pub fn parse_split<T: DeserializeOwned, U: DeserializeOwned>(
     text: &str,
     is_second: fn(&str) -> bool,
 ) -> Result<(T, U), String> {
-    parse_split_except(text, is_second, &[])
-}
-
-/// As [`parse_split`], without the top-level keys in `skipped`, which the caller parses separately.
-pub fn parse_split_except<T: DeserializeOwned, U: DeserializeOwned>(
-    text: &str,
-    is_second: fn(&str) -> bool,
-    skipped: &[&str],
-) -> Result<(T, U), String> {
     let mut plain = quote_units(text);
     let document = DeTable::parse(&plain).map_err(|error| syntax_error(text, &plain, &error))?;
     let mut numbers = Vec::new();
@@ -48,8 +39,7 @@ pub fn parse_split_except<T: DeserializeOwned, U: DeserializeOwned>(
         at(text, &plain, error.span().filter(|span| !span.is_empty()), &cause)
     };
     let document = DeTable::parse(&plain).map_err(explain)?.into_inner();
-    let kept = document.into_iter().filter(|(key, _)| !skipped.iter().any(|name| key.get_ref() == name));
-    let (second, first): (DeTable, DeTable) = kept.partition(|(key, _)| is_second(key.get_ref()));
+    let (second, first): (DeTable, DeTable) = document.into_iter().partition(|(key, _)| is_second(key.get_ref()));
     let keys = |table| Deserializer::from(Spanned::new(0..0, table));
     Ok((T::deserialize(keys(first)).map_err(explain)?, U::deserialize(keys(second)).map_err(explain)?))
 }

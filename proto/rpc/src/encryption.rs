@@ -14,14 +14,13 @@ use std::time::Duration;
 
 use dfs_proto::PeerIdentity;
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 use tracing::info;
 
 use self::command::{OUTPUT_MAX, Shell};
 use self::key::{Commands, DataKey};
 use crate::certificate::rename_over;
 use crate::home::{Home, HomeError, IDENTITY};
-use crate::{config_file, small_file};
+use crate::small_file;
 
 pub use protection::protection;
 
@@ -45,7 +44,8 @@ pub enum EncryptionError {
 }
 
 /// The table `[encryption]` of a node's configuration. The default stands for a file without it.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(try_from = "Table")]
 pub struct Encryption(Option<Commands>);
 
 #[derive(Deserialize)]
@@ -68,29 +68,31 @@ pub struct NewKey {
     wrapped: Vec<u8>,
 }
 
-impl Encryption {
-    /// Reads the table from the configuration file at `path`.
-    pub fn load(path: &Path) -> Result<Encryption, String> {
-        #[derive(Deserialize)]
-        struct Keys {
-            encryption: Option<Table>,
-        }
-        let text = config_file::read(path).map_err(|error| error.to_string())?;
-        let (IgnoredAny, Keys { encryption }) = config_file::parse_split(&text, |key| key == "encryption")?;
-        let Some(Table { wrap_command: wrap, unwrap_command: unwrap, timeout_s }) = encryption else {
-            return Ok(Encryption(None));
-        };
+impl TryFrom<Table> for Encryption {
+    type Error = &'static str;
+
+    fn try_from(table: Table) -> Result<Encryption, &'static str> {
+        let Table { wrap_command: wrap, unwrap_command: unwrap, timeout_s } = table;
         let timeout_s = timeout_s.unwrap_or(DEFAULT_TIMEOUT_S);
         if wrap.trim().is_empty() || unwrap.trim().is_empty() || !(1..=600).contains(&timeout_s) {
-            return Err("in [encryption], the commands must not be empty, and timeout_s must be 1 to 600".into());
+            return Err("in [encryption], the commands must not be empty, and timeout_s must be 1 to 600");
         }
-        let path = std::path::absolute(path).map_err(|error| error.to_string())?;
-        let directory = path.parent().unwrap_or(&path).to_owned();
-        // A user who can edit the commands must not have them run as root.
-        let owner = [&path, &directory].into_iter().flat_map(fs::metadata).find(|found| found.uid() != 0);
-        let user = owner.filter(|_| rustix::process::geteuid().is_root()).map(|owner| (owner.uid(), owner.gid()));
-        let shell = Shell { directory, user, timeout: Duration::from_secs(timeout_s) };
+        // An empty path is not a directory, so no command can start before `locate` has chosen its user.
+        let shell = Shell { directory: PathBuf::new(), user: None, timeout: Duration::from_secs(timeout_s) };
         Ok(Encryption(Some(Commands { wrap, unwrap, shell })))
+    }
+}
+
+impl Encryption {
+    /// Makes the commands run beside the configuration file that they come from. Call it after parsing that file.
+    pub fn locate(&mut self, file: &Path) -> io::Result<()> {
+        let Some(Commands { shell, .. }) = &mut self.0 else { return Ok(()) };
+        let file = std::path::absolute(file)?;
+        shell.directory = file.parent().unwrap_or(&file).to_owned();
+        // A user who can edit the commands must not have them run as root.
+        let owner = [&file, &shell.directory].into_iter().flat_map(fs::metadata).find(|found| found.uid() != 0);
+        shell.user = owner.filter(|_| rustix::process::geteuid().is_root()).map(|owner| (owner.uid(), owner.gid()));
+        Ok(())
     }
 
     /// Unlocks an existing directory, or wraps a key for a new one. Changes nothing on disk.

@@ -3,21 +3,25 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::LazyLock;
 
 use dfs_proto::msg::reachability::OTHER_ADDRESSES_MAX;
 use dfs_proto::{ClusterId, NodeId, PeerIdentity};
 use serde::Deserialize;
-use serde::de::IgnoredAny;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::error::RpcError;
-use crate::{address, config_file, route};
+use crate::{address, route};
 
-/// The key in a node's configuration file.
-pub const KEY: &str = "also_advertise";
+/// The key `also_advertise` of a node's configuration file.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(transparent)]
+pub struct OtherAddresses(Vec<Address>);
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(transparent)]
+struct Address(#[serde(deserialize_with = "address::deserialize")] SocketAddr);
 
 type Known = HashMap<(ClusterId, NodeId), Vec<SocketAddr>>;
 
@@ -37,41 +41,33 @@ pub fn of(cluster: ClusterId, node: NodeId) -> Vec<SocketAddr> {
     KNOWN.borrow().get(&(cluster, node)).cloned().unwrap_or_default()
 }
 
-/// Records the addresses in the configuration file of the node that this process runs.
-pub fn load_own(path: &Path, me: PeerIdentity, listen: SocketAddr) -> Result<(), String> {
-    let text = config_file::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-    let addrs = parse(&text)?;
-    // Any other address may be forwarded to `listen`.
-    let is_unserved =
-        |addr: &&SocketAddr| !listen.ip().is_unspecified() && addr.ip() != listen.ip() && route::is_own(addr.ip());
-    if let Some(addr) = addrs.iter().find(is_unserved) {
-        return Err(format!(
-            "`{KEY}` has {addr}, but the node listens only on {listen}; give `listen` a wildcard address"
-        ));
+impl OtherAddresses {
+    /// The addresses, if other machines can connect to each of them.
+    pub fn checked(&self) -> Result<Vec<SocketAddr>, String> {
+        if self.0.len() > OTHER_ADDRESSES_MAX {
+            return Err(format!("`also_advertise` can have at most {OTHER_ADDRESSES_MAX} addresses"));
+        }
+        let check = |&Address(addr): &Address| match addr.ip().is_unspecified() || addr.port() == 0 {
+            true => Err(format!("`also_advertise` has {addr}, to which other machines cannot connect")),
+            false => address::require_resolved(addr).map(|()| addr),
+        };
+        self.0.iter().map(check).collect()
     }
-    learn(me.cluster, me.id, addrs);
-    Ok(())
-}
 
-/// The addresses in the text of a node's configuration.
-pub fn parse(text: &str) -> Result<Vec<SocketAddr>, String> {
-    #[derive(Deserialize)]
-    #[serde(transparent)]
-    struct Address(#[serde(deserialize_with = "address::deserialize")] SocketAddr);
-    #[derive(Deserialize)]
-    struct Keys {
-        #[serde(default)]
-        also_advertise: Vec<Address>,
+    /// Records the addresses as those of the node that this process runs.
+    pub fn learn_as_own(&self, me: PeerIdentity, listen: SocketAddr) -> Result<(), String> {
+        let addrs = self.checked()?;
+        // Any other address may be forwarded to `listen`.
+        let is_unserved =
+            |addr: &&SocketAddr| !listen.ip().is_unspecified() && addr.ip() != listen.ip() && route::is_own(addr.ip());
+        if let Some(addr) = addrs.iter().find(is_unserved) {
+            return Err(format!(
+                "`also_advertise` has {addr}, but the node listens only on {listen}; give `listen` a wildcard address"
+            ));
+        }
+        learn(me.cluster, me.id, addrs);
+        Ok(())
     }
-    let (IgnoredAny, Keys { also_advertise }) = config_file::parse_split(text, |key| key == KEY)?;
-    if also_advertise.len() > OTHER_ADDRESSES_MAX {
-        return Err(format!("`{KEY}` can have at most {OTHER_ADDRESSES_MAX} addresses"));
-    }
-    let check = |Address(addr)| match addr.ip().is_unspecified() || addr.port() == 0 {
-        true => Err(format!("`{KEY}` has {addr}, to which other machines cannot connect")),
-        false => address::require_resolved(addr).map(|()| addr),
-    };
-    also_advertise.into_iter().map(check).collect()
 }
 
 /// Runs `main`, and at the same time connects to the peer's other addresses. The first connection wins.

@@ -3,7 +3,6 @@
 use dfs_proto::class::Class;
 
 use super::*;
-use crate::config::VolumeClasses;
 
 fn class(name: &str) -> Class {
     name.parse().unwrap()
@@ -72,9 +71,9 @@ fn labels_outlast_a_restart_and_the_configuration_takes_precedence() {
     let store = rig.open();
     let classes = || store.labels().into_iter().map(|label| label.class.to_string()).collect::<Vec<_>>();
     assert_eq!(classes(), ["hdd", "ssd"]);
-    let configured = |dir: &Path| VolumeClasses([(dir.to_owned(), class("nvme"))].into());
-    assert!(store.configure_classes(configured(Path::new("/no/volume"))).is_err());
-    store.configure_classes(configured(&rig.config.volumes[1])).unwrap();
+    let configured = |dir: &Path| [(dir.to_owned(), class("nvme"))].into();
+    assert!(store.configure_classes(&configured(Path::new("/no/volume"))).is_err());
+    store.configure_classes(&configured(&rig.config.volumes[1])).unwrap();
     assert!(matches!(store.label_volume(&rig.config.volumes[1], None), Err(VolumeError::ClassConfigured(..))));
     store.label_volume(&rig.config.volumes[0], None).unwrap();
     assert_eq!(classes(), ["nvme"]);

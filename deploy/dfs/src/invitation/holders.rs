@@ -83,9 +83,9 @@ impl Holder {
     fn place(&self) -> Result<Option<Place>> {
         let config = self.config();
         let addrs = match self.role() {
-            Role::Namenode => dfs_namenode::load_config(&config)
-                .map(|(node, ..)| (node.listen, node.peers.iter().find(|it| it.id == node.node).map(|it| it.addr))),
-            Role::Datanode => dfs_datanode::load_config(&config).map(|(node, ..)| (node.listen, node.advertise)),
+            Role::Namenode => dfs_namenode::Config::load(&config)
+                .map(|node| (node.listen, node.peers.iter().find(|it| it.id == node.node).map(|it| it.addr))),
+            Role::Datanode => dfs_datanode::Config::load(&config).map(|node| (node.listen, node.advertise)),
             Role::Client | Role::Admin => return Ok(None),
         };
         let (listen, advertised) = addrs.map_err(|error| role::bad_config(&config, &error))?;

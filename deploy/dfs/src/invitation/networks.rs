@@ -5,9 +5,18 @@ use std::net::{IpAddr, SocketAddr};
 use dfs_cli::context::load_config;
 use dfs_cli::error::{Failure, Result};
 use dfs_cli::layout::Layout;
-use dfs_rpc::other_addresses;
+use dfs_rpc::config_file;
+use dfs_rpc::other_addresses::OtherAddresses;
+use serde::Deserialize;
 
 use super::holders;
+
+/// Only one key of a namenode's configuration, because its other host names need not resolve on this machine.
+#[derive(Deserialize)]
+struct Advertised {
+    #[serde(default)]
+    also_advertise: OtherAddresses,
+}
 
 /// Rewrites the text of a cluster file for a client that has connected from `client`.
 pub fn cluster_file_for(layout: &Layout, mut text: String, client: IpAddr) -> Result<String> {
@@ -16,8 +25,8 @@ pub fn cluster_file_for(layout: &Layout, mut text: String, client: IpAddr) -> Re
         let Some(main) = config.namenodes.iter().find(|node| node.id == holder.id()) else { continue };
         // The administrator may have moved the file to the node's machine.
         let Ok(own) = holders::read(&holder.config()) else { continue };
-        let others =
-            other_addresses::parse(&own).map_err(|error| Failure::usage(error).at(holder.config().display()))?;
+        let others = config_file::parse(&own).and_then(|own: Advertised| own.also_advertise.checked());
+        let others = others.map_err(|error| Failure::usage(error).at(holder.config().display()))?;
         text = text.replace(&format!("\"{}\"", main.addr), &format!("\"{}\"", nearest(main.addr, &others, client)));
     }
     Ok(text)

@@ -44,7 +44,7 @@ pub fn start_new(
     if !path.exists() {
         make(layout, config, group, &settings, member)?;
     }
-    let (made, ..) = dfs_namenode::load_config(&path).map_err(|error| Failure::failed(format!("{error:#}")))?;
+    let made = dfs_namenode::Config::load(&path).map_err(|error| Failure::failed(format!("{error:#}")))?;
     if settings.fs.is_some() {
         images::mount(layout, member)?;
     }

@@ -47,7 +47,7 @@ pub fn lack_of_datanodes(datanodes: usize, replication: u8, min_copies: u8, reme
 /// Fails if no namenode of a formed cluster has any data, because they would wait for a leader forever.
 pub fn require_metadata(layout: &Layout, config: &ClusterConfig) -> Result {
     let is_empty = |member: Member| {
-        dfs_namenode::load_config(&layout.config(member)).is_ok_and(|(node, ..)| match fs::read_dir(&node.data_dir) {
+        dfs_namenode::Config::load(&layout.config(member)).is_ok_and(|node| match fs::read_dir(&node.data_dir) {
             Ok(mut entries) => entries.next().is_none(),
             Err(error) => error.kind() == io::ErrorKind::NotFound,
         })

@@ -189,8 +189,8 @@ pub fn add_mount(layout: &Layout, config: &mut ClusterConfig, dir: PathBuf, opti
 fn monitoring(layout: &Layout, member: Member) -> Option<(SocketAddr, dfs_metrics::Settings)> {
     let path = layout.config(member);
     match member.kind {
-        Kind::Namenode => dfs_namenode::load_config(&path).map(|(node, keys, _)| (node.listen, keys)).ok(),
-        Kind::Datanode => dfs_datanode::load_config(&path).map(|(node, keys, _)| (node.listen, keys)).ok(),
+        Kind::Namenode => dfs_namenode::Config::load(&path).map(|node| (node.listen, node.monitoring)).ok(),
+        Kind::Datanode => dfs_datanode::Config::load(&path).map(|node| (node.listen, node.monitoring)).ok(),
         Kind::Mount | Kind::Gateway => None,
     }
 }

@@ -98,11 +98,14 @@ impl Cluster {
             tls: certificate(Role::Namenode, 1),
             timers: Timers::default(),
             store: StoreSettings::default(),
+            also_advertise: Default::default(),
+            encryption: Default::default(),
+            monitoring: dfs_metrics::Settings::off(),
             snapshot_log_entries: 10_000,
             log_keep_entries: 1000,
             network: network.clone(),
         };
-        let leader = tokio::spawn(crate::run::run(config, stop.clone()));
+        let leader = tokio::spawn(crate::run::run(config, None, tokio::sync::oneshot::channel().0, stop.clone()));
         let tls = Tls::load(&certificate(Role::Namenode, 2)).unwrap();
         let endpoint = Endpoint::server_on(&network, &tls, follower, &[Plane::Meta]).unwrap();
         tokio::spawn(dfs_rpc::serve(endpoint, Arc::new(Follower), stop.clone(), Duration::ZERO));

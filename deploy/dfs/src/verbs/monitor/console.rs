@@ -11,7 +11,7 @@ use dfs_cli::error::{Failure, Result};
 use dfs_cli::layout::Layout;
 use dfs_cli::node_names::{self, NodeNames};
 use dfs_client::{ClusterConfig, Dfs, NodeAddr, Options};
-use dfs_console::{HealthInput, Reason, RefusedKeys, RulesWithKeys};
+use dfs_console::{HealthInput, HealthRules, Reason, RefusedKeys};
 use dfs_proto::msg::console::{ConsoleReply, ConsoleRequest};
 use dfs_proto::{ErrorKind, NodeId, Plane, Role};
 use dfs_rpc::{Endpoint, RpcError, Target, Tls};
@@ -113,15 +113,16 @@ fn address(bound: SocketAddr, host: Option<&str>, namenode: SocketAddr, https: b
 /// The address of the first console of a local cluster.
 pub fn local_address(layout: &Layout, config: &ClusterConfig) -> Option<String> {
     scaffold::namenodes(config).into_iter().zip(&config.namenodes).find_map(|(member, node)| {
-        let (own, settings, _) = dfs_namenode::load_config(&layout.config(member)).ok()?;
-        let (bound, host) = (settings.addr(own.listen)?, settings.http_hosts.first().map(String::as_str));
+        let dfs_namenode::Config { listen, monitoring: settings, .. } =
+            dfs_namenode::Config::load(&layout.config(member)).ok()?;
+        let (bound, host) = (settings.addr(listen)?, settings.http_hosts.first().map(String::as_str));
         Some(address(bound, host, node.addr, dfs_namenode::uses_https(&settings, bound)))
     })
 }
 
 /// The rules of `dfs status`, for the namenode with this configuration file. A namenode has no cluster file, so the
 /// names are those that the nodes report.
-pub fn health_rules(file: &Path, config: &dfs_namenode::Config) -> anyhow::Result<RulesWithKeys> {
+pub fn health_rules(file: &Path, config: &dfs_namenode::Config) -> anyhow::Result<HealthRules> {
     let (cluster, tls) = (config.cluster_id()?, config.tls.clone());
     let namenodes: Vec<_> = config
         .peers

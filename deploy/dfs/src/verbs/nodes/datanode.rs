@@ -93,14 +93,12 @@ pub async fn run(context: &Context, args: Args) -> Result {
 }
 
 async fn serve(path: PathBuf) -> Result {
-    let (config, settings, encryption) =
-        dfs_datanode::load_config(&path).map_err(|error| role::bad_config(&path, &error))?;
-    let classes = dfs_datanode::VolumeClasses::load(&path).map_err(|error| role::bad_config(&path, &error))?;
-    role::load_other_addresses(&path, config.identity(), config.listen)?;
+    let config = dfs_datanode::Config::load(&path).map_err(|error| role::bad_config(&path, &error))?;
+    role::learn_own_addresses(&path, &config.also_advertise, config.identity(), config.listen)?;
     role::check_node(&path, &config.tls, config.identity(), &[config.listen])?;
     let name = config.name.clone();
     let stop = role::stop_signal()?;
-    dfs_datanode::run_with_encryption(config, settings, classes, encryption, service::supervise(&stop), stop)
+    dfs_datanode::run(config, service::supervise(&stop), stop)
         .await
         .map_err(|error| role::failed(&format!("datanode {name} failed"), &error))
 }

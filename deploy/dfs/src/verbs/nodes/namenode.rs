@@ -111,19 +111,17 @@ pub async fn run(context: &Context, args: Args) -> Result {
 }
 
 async fn serve(path: PathBuf) -> Result {
-    let (config, settings, encryption) =
-        dfs_namenode::load_config(&path).map_err(|error| role::bad_config(&path, &error))?;
+    let config = dfs_namenode::Config::load(&path).map_err(|error| role::bad_config(&path, &error))?;
     let cluster = config.cluster_id().map_err(|error| role::bad_config(&path, &error))?;
     let me = PeerIdentity { cluster, role: Role::Namenode, id: NodeId(config.node) };
-    role::load_other_addresses(&path, me, config.listen)?;
+    role::learn_own_addresses(&path, &config.also_advertise, me, config.listen)?;
     role::check_node(&path, &config.tls, me, &[config.listen, config.raft_listen])?;
     let name = config.name.clone();
     let rules = crate::verbs::monitor::console::health_rules(&path, &config)
         .map_err(|error| role::bad_config(&path, &error))?;
     let failed = |error| role::failed(&format!("namenode {name} failed"), &error);
-    dfs_namenode::prepare_directory(&config, &encryption).map_err(failed)?;
     let stop = role::stop_signal()?;
-    dfs_namenode::run_with_rules(config, settings, Some(rules), service::supervise(&stop), stop).await.map_err(failed)
+    dfs_namenode::run(config, Some(rules), service::supervise(&stop), stop).await.map_err(failed)
 }
 
 async fn ask(context: &Context, question: Question) -> Result {

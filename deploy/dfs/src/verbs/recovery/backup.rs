@@ -234,7 +234,7 @@ async fn decrypt(keyring: &Keyring, path: &Path) -> Result {
 }
 
 async fn restore(context: &Context, keyring: &Keyring, path: &Path, config_path: &Path, alone: bool) -> Result {
-    let (config, ..) = dfs_namenode::load_config(config_path).map_err(|error| role::bad_config(config_path, &error))?;
+    let config = dfs_namenode::Config::load(config_path).map_err(|error| role::bad_config(config_path, &error))?;
     let own = GroupId::of_namenode(NodeId(config.node));
     if let Some(group) = parts::own_group(path).filter(|group| *group != own) {
         let text = format!("the backup belongs to metadata group {group}, but {} belongs to group {own}", config.name);
@@ -257,12 +257,11 @@ pub async fn restore_stream(
     config_path: &Path,
     alone: bool,
 ) -> Result<(BackupManifest, Vec<String>)> {
-    let (config, _, encryption) =
-        dfs_namenode::load_config(config_path).map_err(|error| role::bad_config(config_path, &error))?;
+    let config = dfs_namenode::Config::load(config_path).map_err(|error| role::bad_config(config_path, &error))?;
     let node = config.clone();
     let restored = blocking(move || {
-        dfs_namenode::prepare_directory(&node, &encryption)?;
-        dfs_namenode::backup::restore(&node, input, alone)
+        dfs_namenode::backup::restore(&node, input, alone, None, None)
+            .map(|restored| (restored.manifest, restored.others))
     })
     .await?;
     // Also after a failure: the namenode must be able to use what root has created.

@@ -79,9 +79,9 @@ fn directories(path: &Path) -> anyhow::Result<(Vec<PathBuf>, Encryption)> {
     }
     let keys: Keys = config_file::parse(&config_file::read(path)?).map_err(anyhow::Error::msg)?;
     if keys.raft_listen.is_some() {
-        let (config, _, encryption) = dfs_namenode::load_config(path)?;
-        return Ok((vec![config.data_dir], encryption));
+        let config = dfs_namenode::Config::load(path)?;
+        return Ok((vec![config.data_dir], config.encryption));
     }
-    let (config, _, encryption) = dfs_datanode::load_config(path)?;
-    Ok((dfs_datanode::volumes_in_use(&config)?, encryption))
+    let config = dfs_datanode::Config::load(path)?;
+    Ok((dfs_datanode::volumes_in_use(&config)?, config.encryption))
 }

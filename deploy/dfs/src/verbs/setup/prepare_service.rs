@@ -73,12 +73,12 @@ fn is_empty(mut entries: fs::ReadDir) -> bool {
 fn files(role: Role, config: &Path) -> anyhow::Result<(Vec<PathBuf>, dfs_rpc::TlsFiles, Encryption)> {
     let (directories, tls, encryption) = match role {
         Role::Namenode => {
-            let (config, _, encryption) = dfs_namenode::load_config(config)?;
-            (vec![config.data_dir], config.tls, encryption)
+            let config = dfs_namenode::Config::load(config)?;
+            (vec![config.data_dir], config.tls, config.encryption)
         }
         Role::Datanode => {
-            let (config, _, encryption) = dfs_datanode::load_config(config)?;
-            (dfs_datanode::directories(&config)?, config.tls, encryption)
+            let config = dfs_datanode::Config::load(config)?;
+            (dfs_datanode::directories(&config)?, config.tls, config.encryption)
         }
     };
     dfs_rpc::Tls::load(&tls)?;

@@ -26,9 +26,9 @@ fn the_samples_load_and_show_the_real_defaults() {
         format!("{:?}", dfs_client::ClusterConfig::load(path).unwrap())
     });
     assert_commented_keys_are_defaults(include_str!("../../../../config/namenode.toml"), |path| {
-        format!("{:?}", dfs_namenode::Config::load_monitored(path).unwrap())
+        format!("{:?}", dfs_namenode::Config::load(path).unwrap())
     });
     assert_commented_keys_are_defaults(include_str!("../../../../config/datanode.toml"), |path| {
-        format!("{:?}", dfs_datanode::Config::load_monitored(path).unwrap())
+        format!("{:?}", dfs_datanode::Config::load(path).unwrap())
     });
 }

@@ -107,8 +107,10 @@ impl Node {
         let token = stop.clone();
         let task = tokio::spawn(async move {
             match config {
-                Config::Namenode(config) => dfs_namenode::run(*config, token).await,
-                Config::Datanode(config) => dfs_datanode::run(*config, token).await,
+                Config::Namenode(config) => {
+                    dfs_namenode::run(*config, None, tokio::sync::oneshot::channel().0, token).await
+                }
+                Config::Datanode(config) => dfs_datanode::run(*config, tokio::sync::oneshot::channel().0, token).await,
             }
         });
         self.running = Some((stop, task));
@@ -200,7 +202,9 @@ impl Bed {
         let (dir, listen, mut copy) = (TempDir::new_in(&self.dir)?, addr(5, 1, 7100), (**original).clone());
         (copy.data_dir, copy.volumes, copy.listen) = (dir.path().to_owned(), Vec::new(), listen);
         copy.network = self.fabric.host(listen.ip());
-        let ended = timeout(STOP, dfs_datanode::run(copy, CancellationToken::new())).await.context("the copy runs")?;
+        let ended = timeout(STOP, dfs_datanode::run(copy, tokio::sync::oneshot::channel().0, CancellationToken::new()))
+            .await
+            .context("the copy runs")?;
         let text = format!("{ended:?}");
         ensure!([original.listen, listen].iter().all(|addr| text.contains(&addr.to_string())), "it ended with {text}");
         Ok(())
@@ -214,7 +218,7 @@ impl Bed {
     /// Wipes all namenodes, restores a backup into the first, and starts them.
     pub async fn restore(&mut self, backup: &[u8]) -> Result<()> {
         if let Config::Namenode(config) = &self.wipe(NAMENODES as usize).await?[0] {
-            dfs_namenode::backup::restore(config, backup, false)?;
+            dfs_namenode::backup::restore(config, backup, false, None, None)?;
         }
         self.make_whole();
         Ok(())
@@ -273,6 +277,9 @@ impl Bed {
             snapshot_log_entries: SNAPSHOT_ENTRIES,
             log_keep_entries: KEPT_ENTRIES,
             store: dfs_namenode::StoreSettings::default(),
+            also_advertise: Default::default(),
+            encryption: Default::default(),
+            monitoring: dfs_metrics::Settings::off(),
             network: self.fabric.host(ip(1, id)),
         };
         Ok(Node {

@@ -234,7 +234,7 @@ fn each_group_is_restored_alone_and_a_second_genesis_is_refused() {
         bed.restore(&before_groups).await?;
         leave_safe_mode(&bed.observer).await?;
         ensure!(groups::others(&bed.observer).await?.len() == 1);
-        let error = dfs_namenode::backup::restore(&config, &before_groups[..], true)
+        let error = dfs_namenode::backup::restore(&config, &before_groups[..], true, None, None)
             .err()
             .context("another group's backup was restored")?;
         ensure!(error.to_string().contains("belongs to metadata group 0"), "{error}");
@@ -247,7 +247,7 @@ fn each_group_is_restored_alone_and_a_second_genesis_is_refused() {
         sleep(RECONCILED).await;
         ensure!(second.status_any().await?.datanodes.is_empty() && holders(bed, chunk).await?.len() == 3);
 
-        dfs_namenode::backup::restore(&bed.groups[0].wipe().await?, &backup[..], false)?;
+        dfs_namenode::backup::restore(&bed.groups[0].wipe().await?, &backup[..], false, None, None)?;
         bed.groups[0].start();
         leave_safe_mode(&second).await?;
         let later = write(&second, "/later").await?;

@@ -266,7 +266,7 @@ fn the_backups_of_three_groups_restore_one_instant() {
         let last = counter_at(&bed.observer, "").await?;
         bed.restore(&backups[0]).await?;
         for (group, backup) in bed.groups.iter_mut().zip(&backups[1..]) {
-            dfs_namenode::backup::restore(&group.wipe().await?, &backup[..], false)?;
+            dfs_namenode::backup::restore(&group.wipe().await?, &backup[..], false, None, None)?;
             group.start();
         }
         try_join_all((0..3).map(|group| leave_safe_mode(bed.admin(group)))).await?;

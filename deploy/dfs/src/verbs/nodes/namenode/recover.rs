@@ -10,12 +10,12 @@ use serde_json::json;
 use crate::service;
 
 pub fn run(context: &Context, path: &Path, others_are_lost: bool) -> Result {
-    let (config, _, encryption) = dfs_namenode::load_config(path).map_err(|error| role::bad_config(path, &error))?;
+    let config = dfs_namenode::Config::load(path).map_err(|error| role::bad_config(path, &error))?;
     let failed = |error: anyhow::Error| {
         role::failed(&format!("cannot recover from {}", config.name), &error)
             .hint("the namenode must be stopped, and its data directory must be intact")
     };
-    encryption.unlock(&config.data_dir).map_err(|error| Failure::failed(error.to_string()))?;
+    config.encryption.unlock(&config.data_dir).map_err(|error| Failure::failed(error.to_string()))?;
     let left = dfs_namenode::look(&config).map_err(failed)?;
     // Opening the stores creates files, which the namenode must be able to use.
     service::inherit_owner(path, &config.data_dir)?;

@@ -129,7 +129,7 @@ pub fn configure(config: &str, volumes: &[PathBuf]) -> Result<String> {
 }
 
 pub fn load(config: &Path) -> Result<dfs_datanode::Config> {
-    Ok(dfs_datanode::load_config(config).map_err(|error| role::bad_config(config, &error))?.0)
+    dfs_datanode::Config::load(config).map_err(|error| role::bad_config(config, &error))
 }
 
 /// Creates the directories that `must_exist` demands. The data directory marks these disks as in use, so it comes

@@ -83,7 +83,7 @@ async fn fill_from(
 
 /// Renames a namenode's data directory, and leaves an empty one.
 fn set_aside(context: &Context, node: PeerIdentity, config: &Path) -> Result {
-    let dir = dfs_namenode::load_config(config).map_err(|error| role::bad_config(config, &error))?.0.data_dir;
+    let dir = dfs_namenode::Config::load(config).map_err(|error| role::bad_config(config, &error))?.data_dir;
     if disks::is_empty(&dir)? {
         return Ok(());
     }

@@ -11,7 +11,6 @@ use dfs_namenode::backup::KeyPolicy;
 use dfs_proto::ErrorKind;
 use dfs_proto::msg::confirmation::ConfirmedKeys;
 use dfs_proto::msg::meta::MetaRequest;
-use dfs_rpc::encryption::Encryption;
 use tempfile::TempDir;
 use tracing::info;
 
@@ -99,16 +98,7 @@ impl World {
             match config {
                 NodeConfig::Namenode(config) if config.node == 1 => seeds.push(*config),
                 NodeConfig::Datanode(config) if restored.contains(&config.identity().id) => {
-                    repository
-                        .restore_datanode(
-                            &manifest,
-                            identity,
-                            &without,
-                            *config,
-                            Encryption::default(),
-                            &Progress::default(),
-                        )
-                        .await?;
+                    repository.restore_datanode(&manifest, identity, &without, *config, &Progress::default()).await?;
                 }
                 _ => {}
             }
@@ -119,7 +109,7 @@ impl World {
             cutoff_ms: None,
         });
         for config in seeds {
-            let seed = Seed { config, encryption: Encryption::default(), alone: false, keys };
+            let seed = Seed { config, alone: false, keys };
             repository.restore_group(&manifest, identity, &without, seed).await?;
         }
         self.bed.make_whole();

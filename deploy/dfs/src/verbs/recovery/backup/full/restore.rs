@@ -108,9 +108,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
 impl Restore {
     /// Also returns the namenode's name.
     pub async fn fill_namenode(&self, context: &Context, path: &Path, alone: bool) -> Result<(String, Restored)> {
-        let (config, _, encryption) =
-            dfs_namenode::load_config(path).map_err(|error| role::bad_config(path, &error))?;
-        let seed = Seed { config: config.clone(), encryption, alone, keys: Some(self.keys) };
+        let config = dfs_namenode::Config::load(path).map_err(|error| role::bad_config(path, &error))?;
+        let seed = Seed { config: config.clone(), alone, keys: Some(self.keys) };
         let work = self.repository.restore_group(&self.manifest, &self.identity, &self.without, seed);
         let restored = progress::show(context, &Progress::default(), work).await;
         // Also after a failure: the node must be able to use what root has created.
@@ -161,17 +160,10 @@ impl Restore {
 
     /// Returns the datanode's name, the bytes of its share, and the bytes that were downloaded.
     pub async fn fill_datanode(&self, context: &Context, path: &Path) -> Result<(String, [u64; 2])> {
-        let (config, _, encryption) =
-            dfs_datanode::load_config(path).map_err(|error| role::bad_config(path, &error))?;
+        let config = dfs_datanode::Config::load(path).map_err(|error| role::bad_config(path, &error))?;
         let counts = Progress::default();
-        let work = self.repository.restore_datanode(
-            &self.manifest,
-            &self.identity,
-            &self.without,
-            config.clone(),
-            encryption,
-            &counts,
-        );
+        let work =
+            self.repository.restore_datanode(&self.manifest, &self.identity, &self.without, config.clone(), &counts);
         let restored = progress::show(context, &counts, work).await;
         let saved = match restored.is_ok() {
             true => dfs_datanode::save_confirmed_keys(&config.data_dir, &self.keys.enabled()).await,
