@@ -47,7 +47,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use admission::Admission;
-use caller::Squash;
 use dfs_client::Dfs;
 use dfs_proto::InodeId;
 use handles::Handles;
@@ -63,13 +62,14 @@ use sync_flag::SyncFlag;
 use targets::Targets;
 
 use crate::ledger::Ledger;
+use crate::options::MountOptions;
 
 /// Everything a mount knows while it lasts.
 pub struct Fs {
     dfs: Dfs,
     /// The directory that is the top of the mount.
     pub root: top::Top,
-    pub squash: Squash,
+    pub options: MountOptions,
     /// The key does not allow root, as which the mount otherwise does its own work.
     lacks_root: bool,
     pub known: Arc<KnownInodes>,
@@ -94,15 +94,15 @@ pub struct Fs {
 
 impl Fs {
     /// `deadline`: when an operation that is still running is answered with ETIMEDOUT; `None` for never. `generation` and
-    /// `ledger` are those of a supervised worker.
+    /// `ledger` are those of this worker.
     pub fn new(
         dfs: Dfs,
         root: InodeId,
-        squash: Squash,
+        options: MountOptions,
         lacks_root: bool,
         deadline: Option<Duration>,
         generation: u64,
-        ledger: Option<Arc<Ledger>>,
+        ledger: Arc<Ledger>,
     ) -> Fs {
         let open_inodes = Arc::new(OpenInodes::default());
         let admission = Admission::new(deadline);
@@ -111,7 +111,6 @@ impl Fs {
         Fs {
             dfs,
             root: top::Top::new(root),
-            squash,
             lacks_root,
             known: Arc::default(),
             handles,
@@ -125,7 +124,8 @@ impl Fs {
             moves: Moves::new(),
             targets,
             admission,
-            payloads: Payloads::new(dfs_metrics::memory_limit(), crate::losses::recovery_directory()),
+            payloads: Payloads::new(dfs_metrics::memory_limit(), options.recovery_directory.clone()),
+            options,
             calls: Arc::default(),
             interrupted: Interrupted::default(),
             sync_flag: SyncFlag::default(),
@@ -160,9 +160,9 @@ impl Fs {
     }
 
     /// The value of `OPTIONS_ATTRIBUTE`.
-    pub async fn options(&self) -> Result<Vec<u8>, errno::Errno> {
+    pub async fn options_attribute(&self) -> Result<Vec<u8>, errno::Errno> {
         self.sync_flag.refresh();
-        Ok(crate::options::attribute_value(self.dfs.scope().await?.read_only))
+        Ok(self.options.attribute_value(self.dfs.scope().await?.read_only))
     }
 
     pub fn cache_status(&self) -> Vec<u8> {

@@ -1,7 +1,4 @@
-//! Where a mount keeps data that it could not store, and how the `dfs` command learns of the loss.
-
-use std::path::PathBuf;
-use std::sync::OnceLock;
+//! How the `dfs` command learns of data that a mount could not store.
 
 /// A virtual extended attribute that describes the mount's losses. It is empty if there are none, and is not listed.
 pub const LOSSES_ATTRIBUTE: &str = "system.dfs.losses";
@@ -15,15 +12,3 @@ pub const EXIT_REPORT: &str = "the mount has lost changes: ";
 
 /// As `EXIT_REPORT`, for the changes that the next mount will store.
 pub const EXIT_KEPT: &str = "the mount has not stored all changes: ";
-
-static RECOVERY: OnceLock<PathBuf> = OnceLock::new();
-
-/// Sets the local directory in which the mounts of this process create their recovery folders. Only the first call has
-/// an effect.
-pub fn set_recovery_directory(path: PathBuf) {
-    RECOVERY.get_or_init(|| path);
-}
-
-pub(crate) fn recovery_directory() -> Option<PathBuf> {
-    RECOVERY.get().cloned()
-}

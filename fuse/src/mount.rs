@@ -14,9 +14,8 @@ use std::ffi::OsString;
 use std::fs;
 use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
-use std::thread::available_parallelism;
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -27,7 +26,6 @@ use dfs_client::api::{activity, groups, rates};
 use dfs_client::{Dfs, LockOwners, MountInfo};
 use dfs_proto::msg::keys::Users;
 use dfs_proto::{Attr, Caller, FileKind, InodeId, Timestamp};
-use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -35,78 +33,16 @@ use tokio_util::sync::CancellationToken;
 use crate::adapter::device::is_disconnected;
 use crate::adapter::session::Connection;
 use crate::fs::Fs;
-use crate::fs::caller::Squash;
 use crate::ledger::{Ledger, Record};
-use crate::losses::{EXIT_KEPT, EXIT_REPORT, recovery_directory};
-use crate::options::kernel_options;
+use crate::losses::{EXIT_KEPT, EXIT_REPORT};
+use crate::options::MountOptions;
 use ending::Patience;
 
 /// How much longer than the client's own deadline an operation may take before it is answered without the client.
 const DEADLINE_MARGIN: Duration = Duration::from_secs(10);
 
-/// The kernel's read-ahead, if the user has chosen one. It is also what a page fault fetches, so the default stays at the
-/// kernel's 128 KiB, and the client prefetches for sequential readers.
-static READ_AHEAD_KIB: OnceLock<u64> = OnceLock::new();
-
 /// How long programs that have files open on a detached mount may go on with them.
 const LINGER: Duration = Duration::from_secs(2);
-
-/// What to mount, where and how.
-#[derive(Clone, Debug)]
-pub struct MountOptions {
-    pub mountpoint: PathBuf,
-    pub read_only: bool,
-    /// Lets other users than the one who mounts in; permission bits decide what they may do.
-    pub allow_other: bool,
-    /// Honour set-user-id and set-group-id bits.
-    pub suid: bool,
-    /// Honour device files.
-    pub dev: bool,
-    /// Run programs from it.
-    pub exec: bool,
-    /// The path of the directory in the cluster that is the top of the mount; `/` for all of it.
-    pub subdir: PathBuf,
-    pub squash: Squash,
-    /// What `df` and `/proc/mounts` show as the source. No commas.
-    pub fsname: String,
-    /// Threads that take requests from the kernel. They only copy; the tokio runtime does the work.
-    pub threads: usize,
-    /// The client's deadline for one operation; `None` for a `hard` mount, whose calls wait for ever.
-    pub op_deadline: Option<Duration>,
-}
-
-impl MountOptions {
-    /// The defaults: everybody may use root's mounts, nobody else the mounts of others.
-    pub fn new(mountpoint: impl Into<PathBuf>) -> MountOptions {
-        MountOptions {
-            mountpoint: mountpoint.into(),
-            read_only: false,
-            allow_other: rustix::process::geteuid().is_root(),
-            suid: false,
-            dev: false,
-            exec: true,
-            subdir: "/".into(),
-            squash: Squash::Off,
-            fsname: "dfs".to_owned(),
-            threads: available_parallelism().map_or(2, usize::from).clamp(2, 4),
-            op_deadline: Some(Duration::from_secs(30)),
-        }
-    }
-}
-
-/// Mounts, and serves until `shutdown` is cancelled or somebody unmounts. Then unmounts if need be, flushes what was
-/// written, and closes the client's session.
-///
-/// Fails if the mount point cannot be used, or if bytes that had been written could not be stored in the end.
-pub fn run(dfs: Dfs, options: MountOptions, shutdown: CancellationToken) -> BoxFuture<'static, anyhow::Result<()>> {
-    // A trait object, so that it is compiled here: docs/decisions.md, "Build".
-    Box::pin(async move {
-        let (mount, connection) = Mount::create(dfs, options, None).await?;
-        connection.serve()?;
-        mount.wait_for_end(&shutdown).await;
-        mount.end().await
-    })
-}
 
 /// What is decided when the directory is mounted, and holds for every later worker.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -149,7 +85,7 @@ impl Mount {
     pub async fn create(
         dfs: Dfs,
         mut options: MountOptions,
-        ledger: Option<Arc<Ledger>>,
+        ledger: Arc<Ledger>,
     ) -> anyhow::Result<(Mount, Connection)> {
         ensure!(!options.fsname.contains(','), "the file system name must not contain a comma: {}", options.fsname);
         let scope = dfs.scope().await.context("cannot find out what the key allows")?;
@@ -167,15 +103,15 @@ impl Mount {
             created: Some(root.crtime),
             users: scope.users,
         };
-        let mut mount = Mount::at(site, dfs, &mut options, 0, ledger);
+        let mut mount = Mount::at(site, dfs, options, 0, ledger);
         // Before the replay: a mount that ends during it leaves the folder, and so loses nothing.
         activity::report_idle(&mount.dfs).await;
-        if !options.read_only {
+        if !mount.fs.options.read_only {
             replay_kept(&mount.dfs, root.crtime).await;
             watch_for_kept(&mount.dfs, root.crtime);
         }
         let (fs, mountpoint, ended) = (mount.fs.clone(), path.clone(), mount.ended.clone());
-        let connect = move |dir: &Path| Connection::mount(fs, dir, &options, ended);
+        let connect = move |dir: &Path| Connection::mount(fs, dir, ended);
         let attach =
             move || if has_dead_mount { replace::replace_dead(&mountpoint, connect) } else { connect(&mountpoint) };
         let connection = tokio::task::spawn_blocking(attach)
@@ -184,7 +120,9 @@ impl Mount {
             .with_context(|| format!("cannot mount on {}", path.display()))?;
         mount.fuse = Some(connection.device()?);
         (mount.site.id, mount.site.device) = point::identify(&path)?;
-        read_ahead(&mount.site.device);
+        if let Some(bytes) = mount.fs.options.read_ahead_bytes {
+            set_read_ahead(&mount.site.device, bytes);
+        }
         mount.follow_sync_flag();
         let client = mount.dfs.clone();
         tokio::spawn(async move { groups::refresh(&client).await });
@@ -193,23 +131,22 @@ impl Mount {
     }
 
     /// Contacts neither the kernel nor the cluster. Limits the squashing in `options` to what the key allows.
-    pub fn at(site: Site, dfs: Dfs, options: &mut MountOptions, generation: u64, ledger: Option<Arc<Ledger>>) -> Mount {
+    pub fn at(site: Site, dfs: Dfs, mut options: MountOptions, generation: u64, ledger: Arc<Ledger>) -> Mount {
         options.squash = options.squash.within(site.users);
-        if let Some(ledger) = ledger.clone() {
-            record_by_group(&dfs, move |group| -> Sink {
-                let ledger = ledger.clone();
-                Arc::new(move |fact| -> Recorded { Arc::new(ledger.add(Record::Client(group, fact))) })
-            });
-        }
+        let recorder = ledger.clone();
+        record_by_group(&dfs, move |group| -> Sink {
+            let ledger = recorder.clone();
+            Arc::new(move |fact| -> Recorded { Arc::new(ledger.add(Record::Client(group, fact))) })
+        });
         let (root, lacks_root, mountpoint) = (site.root, site.users != Users::Any, site.path().to_owned());
         let deadline = options.op_deadline.map(|deadline| deadline + DEADLINE_MARGIN);
-        let fs = Arc::new(Fs::new(dfs.clone(), root, options.squash, lacks_root, deadline, generation, ledger));
+        let fs = Arc::new(Fs::new(dfs.clone(), root, options, lacks_root, deadline, generation, ledger));
         let owners: Arc<dyn LockOwners> = fs.clone();
         let lock_owners = Some(Arc::downgrade(&owners));
-        serve_mount(&dfs, MountInfo { root, mountpoint, recovery: recovery_directory(), lock_owners });
+        serve_mount(&dfs, MountInfo { root, mountpoint, recovery: fs.options.recovery_directory.clone(), lock_owners });
         let weak = Arc::downgrade(&fs);
         dfs_client::api::clients::name_lockers(&dfs, move || weak.upgrade().map(|fs| fs.lockers()).unwrap_or_default());
-        declare_mount(&dfs, !options.read_only);
+        declare_mount(&dfs, !fs.options.read_only);
         activity::track(&dfs);
         rates::serve(&dfs, rates::FrontEnd::Mount);
         let mount = Mount { dfs, fs, site, ended: CancellationToken::new(), fuse: None };
@@ -220,7 +157,7 @@ impl Mount {
     }
 
     fn follow_sync_flag(&self) {
-        self.fs.sync_flag.follow(&self.site.device, !self.site.shows_sync && kernel_options().sync);
+        self.fs.sync_flag.follow(&self.site.device, !self.site.shows_sync && self.fs.options.sync);
     }
 
     pub async fn wait_for_end(&self, shutdown: &CancellationToken) {
@@ -270,16 +207,10 @@ async fn top(dfs: &Dfs, subdir: &Path) -> anyhow::Result<Attr> {
     Ok(attr)
 }
 
-/// Sets the kernel's read-ahead for the mounts of this process. Only the first call has an effect.
-pub fn set_read_ahead(bytes: u64) {
-    READ_AHEAD_KIB.get_or_init(|| bytes >> 10);
-}
-
 /// Best effort: in a container `/sys` is often read-only.
-fn read_ahead(device: &str) {
-    let Some(kib) = READ_AHEAD_KIB.get() else { return };
+fn set_read_ahead(device: &str, bytes: u64) {
     let path = format!("/sys/class/bdi/{device}/read_ahead_kb");
-    if let Err(error) = fs::write(&path, kib.to_string()) {
+    if let Err(error) = fs::write(&path, (bytes >> 10).to_string()) {
         tracing::warn!(path, %error, "cannot set the kernel's read-ahead");
     }
 }

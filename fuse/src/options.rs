@@ -1,6 +1,11 @@
-//! The mount options that `MountOptions` lacks, and how a remount learns of the present ones.
+//! The options of a mount, and how a remount learns of them. Each worker gets them from its command line, so they are
+//! not part of a hand-over.
 
-use std::sync::OnceLock;
+use std::path::PathBuf;
+use std::thread::available_parallelism;
+use std::time::Duration;
+
+use crate::fs::caller::Squash;
 
 /// A virtual extended attribute with the options of the mount process, separated by NUL. It is not listed. Reading it makes
 /// the process look up its flags in the mount table, because the kernel does not announce a remount.
@@ -9,39 +14,77 @@ pub const OPTIONS_ATTRIBUTE: &str = "system.dfs.options";
 /// Follows the options in that attribute if the mount's key is read-only.
 pub const READ_ONLY_KEY: &str = "x-dfs-read-only-key";
 
-/// What the kernel is told when the directory is mounted.
-#[derive(Clone, Copy, Default, Debug)]
-pub struct KernelOptions {
+/// What to mount, where and how.
+#[derive(Clone, Debug)]
+pub struct MountOptions {
+    pub mountpoint: PathBuf,
+    pub read_only: bool,
+    /// Lets other users than the one who mounts in; permission bits decide what they may do.
+    pub allow_other: bool,
+    /// Honour set-user-id and set-group-id bits.
+    pub suid: bool,
+    /// Honour device files.
+    pub dev: bool,
+    /// Run programs from it.
+    pub exec: bool,
+    /// The path of the directory in the cluster that is the top of the mount; `/` for all of it.
+    pub subdir: PathBuf,
+    pub squash: Squash,
+    /// What `df` and `/proc/mounts` show as the source. No commas.
+    pub fsname: String,
+    /// Threads that take requests from the kernel. They only copy; the tokio runtime does the work.
+    pub threads: usize,
+    /// The client's deadline for one operation; `None` for a `hard` mount, whose calls wait for ever.
+    pub op_deadline: Option<Duration>,
     pub sync: bool,
     pub no_atime: bool,
+    /// Without `allow_other`, admits root beside the user who mounts.
     pub allow_root: bool,
     /// An inode with an access ACL shows a mode that grants no more than the ACL.
     pub private_acl: bool,
+    /// SELinux's options, such as `context="LABEL"`.
+    pub labels: Vec<String>,
+    /// The kernel's read-ahead. It is also what a page fault fetches, so the default stays at the kernel's 128 KiB, and
+    /// the client prefetches for sequential readers.
+    pub read_ahead_bytes: Option<u64>,
+    /// The local directory in which the mount creates its recovery folders.
+    pub recovery_directory: Option<PathBuf>,
+    /// The options as the user gave them, for [`OPTIONS_ATTRIBUTE`].
+    pub typed: Vec<String>,
+    /// The value of the virtual extended attribute that tells the `dfs` command which cluster and directory the mount
+    /// shows. The attribute is not listed, and reading it does not contact the cluster.
+    pub origin: Vec<u8>,
 }
 
-static OPTIONS: OnceLock<(Vec<String>, KernelOptions)> = OnceLock::new();
+impl MountOptions {
+    /// The defaults: everybody may use root's mounts, nobody else the mounts of others.
+    pub fn new(mountpoint: impl Into<PathBuf>) -> MountOptions {
+        MountOptions {
+            mountpoint: mountpoint.into(),
+            read_only: false,
+            allow_other: rustix::process::geteuid().is_root(),
+            suid: false,
+            dev: false,
+            exec: true,
+            subdir: "/".into(),
+            squash: Squash::Off,
+            fsname: "dfs".to_owned(),
+            threads: available_parallelism().map_or(2, usize::from).clamp(2, 4),
+            op_deadline: Some(Duration::from_secs(30)),
+            sync: false,
+            no_atime: false,
+            allow_root: false,
+            private_acl: false,
+            labels: Vec::new(),
+            read_ahead_bytes: None,
+            recovery_directory: None,
+            typed: Vec::new(),
+            origin: Vec::new(),
+        }
+    }
 
-/// Applies to every mount of this process. Only the first call has an effect.
-pub fn set_options(typed: Vec<String>, kernel: KernelOptions) {
-    OPTIONS.get_or_init(|| (typed, kernel));
-}
-
-static LABELS: OnceLock<Vec<String>> = OnceLock::new();
-
-/// SELinux's options for the mounts of this process, such as `context="LABEL"`. Only the first call has an effect.
-pub fn set_labels(options: Vec<String>) {
-    LABELS.get_or_init(|| options);
-}
-
-pub(crate) fn labels() -> &'static [String] {
-    LABELS.get().map_or(&[], Vec::as_slice)
-}
-
-pub(crate) fn kernel_options() -> KernelOptions {
-    OPTIONS.get().map(|(_, kernel)| *kernel).unwrap_or_default()
-}
-
-pub(crate) fn attribute_value(has_read_only_key: bool) -> Vec<u8> {
-    let typed = OPTIONS.get().into_iter().flat_map(|(typed, _)| typed).map(String::as_str);
-    typed.chain(has_read_only_key.then_some(READ_ONLY_KEY)).collect::<Vec<_>>().join("\0").into_bytes()
+    pub(crate) fn attribute_value(&self, has_read_only_key: bool) -> Vec<u8> {
+        let typed = self.typed.iter().map(String::as_str);
+        typed.chain(has_read_only_key.then_some(READ_ONLY_KEY)).collect::<Vec<_>>().join("\0").into_bytes()
+    }
 }

@@ -63,7 +63,8 @@ pub(super) fn admit(config: &KernelConfig) -> io::Result<()> {
 impl Adapter {
     pub(super) fn negotiate(&self, config: &mut KernelConfig) {
         // With ACLs the kernel checks permissions, which is wrong if all users are squashed.
-        let unwanted = |capability| capability == InitFlags::FUSE_POSIX_ACL && matches!(self.fs.squash, Squash::All(_));
+        let unwanted =
+            |capability| capability == InitFlags::FUSE_POSIX_ACL && matches!(self.fs.options.squash, Squash::All(_));
         // This would change the layout of requests, which a worker of the previous release could not read after a hand-over.
         config.remove_capabilities(InitFlags::FUSE_SETXATTR_EXT);
         let mut accepted = InitFlags::empty();

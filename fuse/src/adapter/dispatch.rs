@@ -73,7 +73,7 @@ impl Adapter {
     pub(super) fn requester(&self, request: &Request) -> Requester {
         // An ID is missing if the mount's user namespace does not map it. No file has this owner.
         let (uid, gid) = (request.uid().unwrap_or(u32::MAX), request.gid().unwrap_or(u32::MAX));
-        self.fs.squash.apply(Requester::new(uid, gid, request.pid()))
+        self.fs.options.squash.apply(Requester::new(uid, gid, request.pid()))
     }
 
     /// The kernel's number of an inode is the cluster's, but for the top of the mount: that is always 1 to the kernel.
@@ -117,7 +117,8 @@ impl Adapter {
         let waiter = self.waiter(&call);
         let (gate, effect, inode, earlier) = (call.gate, call.effect, waiter.inode, fs.interrupted.before(waiter));
         let is_in_doubt = call.is_resent && effect == Effect::Changes && self.follows_crash;
-        let (who, charge) = (self.fs.squash.apply(Requester::new(call.uid, u32::MAX, call.thread)), call.charge);
+        let (who, charge) =
+            (self.fs.options.squash.apply(Requester::new(call.uid, u32::MAX, call.thread)), call.charge);
         let unseen = (waiter.thread == 0 && waiter.kind.has_caller()).then(|| self.await_interrupt(call.request));
         let run = async move {
             let answer = Answer::new(answer);

@@ -14,8 +14,7 @@ use super::attach::{Undo, attach};
 use super::{Adapter, convert, device};
 use crate::fs::Fs;
 use crate::fs::caller::Squash;
-use crate::mount::MountOptions;
-use crate::options::{KernelOptions, kernel_options, labels};
+use crate::options::MountOptions;
 
 /// What the first worker and the kernel agreed on in `INIT`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -48,15 +47,10 @@ impl Connection {
     ///
     /// Fails if the kernel or `fusermount3` refuses the mount, or if it cannot be correct on this kernel. Nothing is
     /// mounted then.
-    pub fn mount(
-        fs: Arc<Fs>,
-        mountpoint: &Path,
-        options: &MountOptions,
-        ended: CancellationToken,
-    ) -> io::Result<Connection> {
-        let mut adapter = Adapter::new(fs, false, ended.drop_guard());
+    pub fn mount(fs: Arc<Fs>, mountpoint: &Path, ended: CancellationToken) -> io::Result<Connection> {
+        let mut adapter = Adapter::new(fs.clone(), false, ended.drop_guard());
         adapter.is_new_mount = true;
-        Connection::new(adapter, |adapter| attach(adapter, mountpoint, config(options), labels()))
+        Connection::new(adapter, |adapter| attach(adapter, mountpoint, config(&fs.options), &fs.options.labels))
     }
 
     /// Joins the connection of an earlier worker.
@@ -64,14 +58,13 @@ impl Connection {
         fs: Arc<Fs>,
         fuse: &OwnedFd,
         terms: Terms,
-        options: &MountOptions,
         follows_crash: bool,
         ended: CancellationToken,
     ) -> io::Result<Connection> {
         // fuser insists on `INIT`, which the kernel sends only once.
         let (kernel, socket) = UnixDatagram::pair()?;
         kernel.send(&device::init_request(terms.version, terms.capabilities | InitFlags::FUSE_INIT_EXT.bits()))?;
-        let (adapter, config) = (Adapter::new(fs, follows_crash, ended.drop_guard()), config(options));
+        let (config, adapter) = (config(&fs.options), Adapter::new(fs, follows_crash, ended.drop_guard()));
         let joined = Connection::new(adapter, |adapter| {
             Ok((Session::from_fd(adapter, socket.into(), config.acl, config)?, Undo::default()))
         })?;
@@ -168,10 +161,9 @@ fn config(options: &MountOptions) -> Config {
     if !matches!(options.squash, Squash::All(_)) {
         config.mount_options.push(MountOption::DefaultPermissions);
     }
-    let KernelOptions { sync, no_atime, allow_root, .. } = kernel_options();
-    config.mount_options.extend(sync.then_some(MountOption::Sync));
-    config.mount_options.extend(no_atime.then_some(MountOption::NoAtime));
-    config.acl = match (options.allow_other, allow_root) {
+    config.mount_options.extend(options.sync.then_some(MountOption::Sync));
+    config.mount_options.extend(options.no_atime.then_some(MountOption::NoAtime));
+    config.acl = match (options.allow_other, options.allow_root) {
         (true, _) => SessionACL::All,
         (false, true) => SessionACL::RootAndOwner,
         (false, false) => SessionACL::Owner,

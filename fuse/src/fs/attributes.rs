@@ -13,7 +13,6 @@ use super::errno::Errno;
 use super::handles::HandleId;
 use super::page_cache::Fills;
 use super::rights::{is_refusal, owner_of};
-use crate::options::kernel_options;
 
 const GROUP_EXECUTE: u16 = 0o0010;
 
@@ -69,7 +68,7 @@ impl Fs {
         mut set: SetAttr,
         handle: Option<HandleId>,
     ) -> Result<Attr, Errno> {
-        if let Some(wanted) = set.mode.filter(|_| kernel_options().private_acl) {
+        if let Some(wanted) = set.mode.filter(|_| self.options.private_acl) {
             set.mode = Some(Box::pin(self.mode_to_store(inode, wanted)).await?);
         }
         let file = handle.map(|handle| self.handles.file(handle)).transpose()?;
@@ -103,7 +102,7 @@ impl Fs {
                 self.open_inodes.extended(inode);
             }
             self.truncated(who, &attr).await;
-            if kernel_options().private_acl {
+            if self.options.private_acl {
                 Box::pin(self.drop_privilege(who, &attr)).await?;
             }
         }
@@ -155,7 +154,7 @@ impl Fs {
     /// Takes from a file the set-id bits that a change of its bytes by another than root takes away. It costs nothing
     /// for a file that has none, as `attr` knows it.
     pub async fn drop_privilege(&self, who: Requester, attr: &Attr) -> Result<(), Errno> {
-        if !loses_privilege(who, attr) {
+        if !self.loses_privilege(who, attr) {
             return Ok(());
         }
         // The other bits stay as they are now, not as they were when the file was opened.
@@ -184,7 +183,7 @@ impl Fs {
         for _ in 0..MODE_CHANGES_MAX {
             let pinned = pin().await?;
             let attr = file.attr();
-            if !loses_privilege(who, &attr) {
+            if !self.loses_privilege(who, &attr) {
                 return Ok(pinned);
             }
             drop(pinned);
@@ -209,11 +208,11 @@ impl Fs {
         }
         Ok(dfs_client::api::owners::space(&self.dfs, &who.caller(), inode).await?)
     }
-}
 
-/// The server for which `private_acl` exists acts as root for all its users.
-fn loses_privilege(who: Requester, attr: &Attr) -> bool {
-    privilege(attr.mode) != 0 && (who.uid != 0 || kernel_options().private_acl)
+    /// The server for which `private_acl` exists acts as root for all its users.
+    fn loses_privilege(&self, who: Requester, attr: &Attr) -> bool {
+        privilege(attr.mode) != 0 && (who.uid != 0 || self.options.private_acl)
+    }
 }
 
 /// The bits by which running a file gives its runner more rights. Set-group-id on a file that the group cannot

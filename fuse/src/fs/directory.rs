@@ -96,7 +96,7 @@ impl Fs {
         let mut caller = who.caller();
         let mut behind = position;
         // The kernel has checked the permission at the open. It knows nothing of squashing or of a snapshot's further rules.
-        let is_checked = self.squash == Squash::Off && directory.inode.snapshot().is_none();
+        let is_checked = self.options.squash == Squash::Off && directory.inode.snapshot().is_none();
         loop {
             let page = match self.page_behind(&directory, &caller, behind, attrs).await {
                 Err(error)

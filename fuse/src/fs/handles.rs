@@ -45,11 +45,11 @@ pub struct Handles {
     has_inherited_broken: AtomicBool,
     /// The broken handles that had a lock.
     lost_locks: Mutex<HashMap<HandleId, InodeId>>,
-    ledger: Option<Arc<Ledger>>,
+    ledger: Arc<Ledger>,
 }
 
 impl Handles {
-    pub fn new(generation: u64, ledger: Option<Arc<Ledger>>) -> Handles {
+    pub fn new(generation: u64, ledger: Arc<Ledger>) -> Handles {
         let next = AtomicU64::new((generation << NUMBER_BITS) + 1);
         Handles {
             table: DashMap::new(),
@@ -78,12 +78,12 @@ impl Handles {
                 self.lost_locks.lock().insert(id, broken.inode);
             }
         }
-        self.table.insert(id, (handle, self.ledger.as_ref().and_then(|ledger| ledger.add(record))));
+        self.table.insert(id, (handle, self.ledger.add(record)));
     }
 
     /// Replaces a handle, unless it has been released meanwhile.
     pub fn fail(&self, id: HandleId, broken: Broken) {
-        let record = || self.ledger.as_ref().and_then(|ledger| ledger.add(Record::Broken(id, broken)));
+        let record = || self.ledger.add(Record::Broken(id, broken));
         let replace =
             |entry: &mut (Handle, Option<Entry>)| std::mem::replace(entry, (Handle::Broken(broken), record()));
         let old = self.table.get_mut(&id).map(|mut entry| replace(entry.value_mut()));
@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn a_handle_is_found_until_it_is_removed_and_its_number_never_comes_again() {
-        let handles = Handles::new(0, None);
+        let handles = Handles::new(0, Ledger::new().unwrap());
         let first = handles.insert(directory(5));
         let second = handles.insert(directory(6));
         assert_ne!(first, HandleId(0));
@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn a_directory_is_no_file() {
-        let handles = Handles::new(0, None);
+        let handles = Handles::new(0, Ledger::new().unwrap());
         let id = handles.insert(directory(5));
         assert_eq!(handles.file(id).err(), Some(Errno::BAD_HANDLE));
     }

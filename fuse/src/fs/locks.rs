@@ -68,7 +68,7 @@ pub struct Locks {
     asking: Mutex<Vec<Locker>>,
     /// Lock order: `owners`, then this.
     pub(super) fence: Fence,
-    ledger: Option<Arc<Ledger>>,
+    ledger: Arc<Ledger>,
 }
 
 /// Somebody who may have locks on an inode.
@@ -119,7 +119,7 @@ pub struct Ending {
 }
 
 impl Locks {
-    pub fn new(ledger: Option<Arc<Ledger>>) -> Locks {
+    pub fn new(ledger: Arc<Ledger>) -> Locks {
         Locks {
             owners: Mutex::default(),
             locked: AtomicUsize::new(0),
@@ -200,7 +200,7 @@ impl Locks {
     }
 
     fn record(&self, handle: HandleId, inode: InodeId, owner: LockOwner, session: SessionId) -> Option<Arc<Entry>> {
-        self.ledger.as_ref()?.add(Record::Lock(handle, inode, owner, session)).map(Arc::new)
+        self.ledger.add(Record::Lock(handle, inode, owner, session)).map(Arc::new)
     }
 
     fn ask(&self, who: Requester, inode: InodeId, request: LockRequest) -> Asking<'_> {

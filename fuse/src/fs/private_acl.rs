@@ -9,7 +9,6 @@ use futures::StreamExt;
 use super::Fs;
 use super::directory::Listed;
 use super::errno::Errno;
-use crate::options::kernel_options;
 
 const OWNER_EXECUTES: u16 = 0o100;
 const GROUP: u16 = 0o070;
@@ -21,7 +20,7 @@ const FETCHES_MAX: usize = 16;
 impl Fs {
     /// The attributes for the kernel. If the ACL cannot be read, they give only the owner permissions.
     pub async fn shown(&self, mut attr: Attr) -> Attr {
-        if attr.xattrs.contains(XattrKinds::ACCESS_ACL) && kernel_options().private_acl {
+        if attr.xattrs.contains(XattrKinds::ACCESS_ACL) && self.options.private_acl {
             let safe = Box::pin(self.access_acl(&attr)).await.map_or(0, |acl| safe_bits(&acl, attr.uid, attr.gid));
             attr.mode &= safe | !(GROUP | OTHERS);
         }
@@ -29,7 +28,7 @@ impl Fs {
     }
 
     pub async fn shown_entries(&self, entries: Vec<Listed>) -> Vec<Listed> {
-        if !kernel_options().private_acl {
+        if !self.options.private_acl {
             return entries;
         }
         let shown = futures::stream::iter(entries).map(|mut entry| async move {

@@ -46,7 +46,7 @@ impl Fs {
 
     /// Whether the kernel's permission check overrules the namenode's for this caller.
     pub(super) fn kernel_decides(&self, who: Requester) -> bool {
-        self.squash == Squash::Off && who.uid != 0 && who.may_have_more_rights()
+        self.options.squash == Squash::Off && who.uid != 0 && who.may_have_more_rights()
     }
 
     /// The attributes of an inode, if the kernel decides for this caller and has checked it against the current owner.

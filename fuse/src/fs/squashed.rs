@@ -9,7 +9,6 @@ use super::Fs;
 use super::attributes::privilege;
 use super::caller::{Requester, Squash};
 use super::errno::Errno;
-use crate::options::kernel_options;
 
 /// Often only root can read the setting. Distributions turn it on.
 static PROTECTS_HARD_LINKS: LazyLock<bool> =
@@ -17,7 +16,7 @@ static PROTECTS_HARD_LINKS: LazyLock<bool> =
 
 impl Fs {
     pub async fn may_open_directory(&self, who: Requester, inode: InodeId) -> Result<(), Errno> {
-        if !matches!(self.squash, Squash::All(_)) {
+        if !matches!(self.options.squash, Squash::All(_)) {
             return Ok(());
         }
         let attr = self.dfs.getattr(&who.caller(), inode).await.map_err(|error| self.in_directory(inode, error))?;
@@ -28,14 +27,14 @@ impl Fs {
 
     /// The rule of `fs.protected_hardlinks`.
     pub(super) async fn may_link(&self, who: Requester, inode: InodeId, parent: InodeId) -> Result<(), Errno> {
-        if who.uid == 0 && kernel_options().private_acl {
+        if who.uid == 0 && self.options.private_acl {
             let file = self.dfs.getattr(&who.caller(), inode).await?;
             let directory =
                 self.dfs.getattr(&who.caller(), parent).await.map_err(|error| self.in_directory(parent, error))?;
             let (file, directory) = (self.shown(file).await, self.shown(directory).await);
             return if all_writers_may_link(&file, &directory) { Ok(()) } else { Err(Errno(libc::EPERM)) };
         }
-        if !matches!(self.squash, Squash::All(_)) || who.uid == 0 || !*PROTECTS_HARD_LINKS {
+        if !matches!(self.options.squash, Squash::All(_)) || who.uid == 0 || !*PROTECTS_HARD_LINKS {
             return Ok(());
         }
         let attr = self.dfs.getattr(&who.caller(), inode).await?;

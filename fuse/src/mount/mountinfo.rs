@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 /// A line of `/proc/self/mountinfo`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Mounted {
+    /// Unique among the current mounts. A bind mount has its own.
+    pub id: u64,
     /// `major:minor` of what `stat` shows as the device.
     pub device: String,
     /// The directory of the file system that is mounted; `/` except for a bind mount.
@@ -31,13 +33,6 @@ pub fn all() -> io::Result<Vec<Mounted>> {
     Ok(fs::read("/proc/self/mountinfo")?.split(|&byte| byte == b'\n').filter_map(parse).collect())
 }
 
-/// As [`all`], with the ID of each mount. A bind mount has its own.
-pub(crate) fn with_ids() -> io::Result<Vec<(u64, Mounted)>> {
-    let id = |line: &[u8]| str::from_utf8(line.split(|&byte| byte == b' ').next()?).ok()?.parse().ok();
-    let table = fs::read("/proc/self/mountinfo")?;
-    Ok(table.split(|&byte| byte == b'\n').filter_map(|line| id(line).zip(parse(line))).collect())
-}
-
 /// Later mounts hide earlier ones.
 fn topmost(mountinfo: &[u8], path: &Path) -> Option<Mounted> {
     mountinfo.split(|&byte| byte == b'\n').filter_map(parse).rfind(|mounted| mounted.mountpoint == path)
@@ -46,7 +41,8 @@ fn topmost(mountinfo: &[u8], path: &Path) -> Option<Mounted> {
 /// `36 35 98:0 /root /mount/point rw,noatime shared:1 - ext3 /dev/root rw`, with any number of fields before the dash.
 fn parse(line: &[u8]) -> Option<Mounted> {
     let mut fields = line.split(|&byte| byte == b' ');
-    let device = fields.nth(2)?;
+    let id = str::from_utf8(fields.next()?).ok()?.parse().ok()?;
+    let device = fields.nth(1)?;
     let root = fields.next()?;
     let mountpoint = fields.next()?;
     let options = fields.next()?;
@@ -55,6 +51,7 @@ fn parse(line: &[u8]) -> Option<Mounted> {
     let source = fields.next()?;
     let text = |field| String::from_utf8_lossy(&unescape(field)).into_owned();
     Some(Mounted {
+        id,
         device: text(device),
         root: OsString::from_vec(unescape(root)).into(),
         mountpoint: OsString::from_vec(unescape(mountpoint)).into(),

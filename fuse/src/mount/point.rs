@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::ending::Patience;
-use super::mountinfo::{Mounted, all, mounted_at, with_ids};
+use super::mountinfo::{Mounted, all, mounted_at};
 
 /// The type that mounts of ours carry in the mount table.
 const FS_TYPE: &str = "fuse.dfs";
@@ -79,17 +79,16 @@ fn quoted(path: &Path) -> String {
 
 /// The mount ID and the `major:minor` of the file system that was just mounted on `path`.
 pub fn identify(path: &Path) -> anyhow::Result<(u64, String)> {
-    let all = with_ids().context("cannot read the mount table")?;
-    let mounted = all.into_iter().rfind(|(_, mounted)| mounted.mountpoint == path);
-    let (id, mounted) =
+    let mounted = mounted_at(path).context("cannot read the mount table")?;
+    let mounted =
         mounted.with_context(|| format!("the mount on {} disappeared right after mounting", path.display()))?;
-    Ok((id, mounted.device))
+    Ok((mounted.id, mounted.device))
 }
 
 /// Where a mount is now. It may have been moved, or a directory above it renamed.
 pub fn locate(id: u64, device: &str) -> Option<PathBuf> {
-    let found = with_ids().ok()?.into_iter().find(|(other, mounted)| *other == id && mounted.device == device);
-    found.map(|(_, mounted)| mounted.mountpoint)
+    let found = all().ok()?.into_iter().find(|mounted| mounted.id == id && mounted.device == device);
+    found.map(|mounted| mounted.mountpoint)
 }
 
 /// Unmounts `device` from `path` if it is still there. If programs keep using it, detaches it: they keep what they have

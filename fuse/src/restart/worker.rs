@@ -22,7 +22,8 @@ use crate::adapter::device;
 use crate::adapter::session::Connection;
 use crate::fs::hand_over::State;
 use crate::ledger::{self, Ledger};
-use crate::mount::{Mount, MountOptions};
+use crate::mount::Mount;
+use crate::options::MountOptions;
 
 /// How often, and how many times, a successor checks whether it has read the resent requests.
 const RESENT_POLL: Duration = Duration::from_millis(5);
@@ -76,9 +77,13 @@ impl Worker {
         self.duty.in_charge.clone().cancelled_owned()
     }
 
-    /// As [`crate::run`].
+    /// Mounts the directory or takes the mount over, and serves it until it is stopped or unmounted. Then unmounts if
+    /// necessary, flushes what was written, and closes the client's session.
+    ///
+    /// Fails if the mount point cannot be used, or if written data could not be stored.
     pub fn run(self, dfs: Dfs, options: MountOptions) -> BoxFuture<'static, anyhow::Result<()>> {
         let Worker { first: (order, attached), mut duty } = self;
+        // A trait object, so that it is compiled here: docs/decisions.md, "Build".
         Box::pin(async move {
             match order {
                 Order::Mount => duty.mount(dfs, options).await,
@@ -100,7 +105,7 @@ impl Worker {
 
 impl Duty {
     async fn mount(&mut self, dfs: Dfs, options: MountOptions) -> anyhow::Result<()> {
-        let (mount, connection) = Mount::create(dfs, options, Some(self.ledger.clone())).await?;
+        let (mount, connection) = Mount::create(dfs, options, self.ledger.clone()).await?;
         let description =
             Description { site: mount.site.clone(), terms: connection.terms, identity: identity(&mount.dfs) };
         self.link.send(&Report::Mounted(description), &[connection.share()?.as_fd()])?;
@@ -112,17 +117,17 @@ impl Duty {
     fn join(
         &self,
         dfs: Dfs,
-        mut options: MountOptions,
+        options: MountOptions,
         description: Description,
         generation: u64,
         fuse: &OwnedFd,
         follows_crash: bool,
     ) -> anyhow::Result<(Mount, Connection)> {
         ensure!(identity(&dfs) == description.identity, "the cluster file now names another cluster or key");
-        let mut mount = Mount::at(description.site, dfs, &mut options, generation, Some(self.ledger.clone()));
+        let mut mount = Mount::at(description.site, dfs, options, generation, self.ledger.clone());
         mount.fuse = Some(fuse.try_clone()?);
         let (fs, ended) = (mount.fs.clone(), mount.ended.clone());
-        Ok((mount, Connection::join(fs, fuse, description.terms, &options, follows_crash, ended)?))
+        Ok((mount, Connection::join(fs, fuse, description.terms, follows_crash, ended)?))
     }
 
     async fn succeed(&mut self, mount: &Mount, connection: Connection, fuse: OwnedFd) -> anyhow::Result<()> {

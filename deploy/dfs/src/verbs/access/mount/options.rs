@@ -10,7 +10,7 @@ use dfs_cli::operands::kernel::is_absolute_outside;
 use dfs_cli::text::quote_path;
 use dfs_cli::units;
 use dfs_client::Options;
-use dfs_fuse::{Identity, KernelOptions, MountOptions, Squash};
+use dfs_fuse::{Identity, MountOptions, Squash};
 use rustix::fs::Access;
 
 use super::labels::{Labels, QUOTE_HINT, quoted_len};
@@ -201,7 +201,7 @@ impl MountWishes {
             [
                 ("root_squash, all_squash, anonuid or anongid", text(&mount.squash)),
                 ("private_acl", text(&wishes.private_acl)),
-                ("allow_other or allow_root", text(&(mount.allow_other, wishes.kernel_options().allow_root))),
+                ("allow_other or allow_root", text(&(mount.allow_other, mount.allow_root))),
                 ("dirsync", text(&(wishes.dirsync || !wishes.remember()))),
                 ("subdir", text(&mount.subdir.components().collect::<PathBuf>())),
                 ("deferred_close", text(&wishes.deferred_close)),
@@ -221,12 +221,6 @@ impl MountWishes {
             ]
         });
         ours.into_iter().zip(theirs).find(|(ours, theirs)| ours != theirs).map(|((name, _), _)| name)
-    }
-
-    pub fn kernel_options(&self) -> KernelOptions {
-        // Root's own mount needs no exception for root.
-        let allow_root = self.allow_root && !rustix::process::geteuid().is_root();
-        KernelOptions { sync: self.sync, no_atime: self.no_atime, allow_root, private_acl: self.private_acl }
     }
 
     /// Whether names may be remembered whoever looked them up: where the kernel checks who may search what. It
@@ -301,7 +295,14 @@ impl MountWishes {
             fsname: self.fsname.clone().or(source).unwrap_or(defaults.fsname),
             threads: self.threads.unwrap_or(defaults.threads).clamp(*THREADS.start(), *THREADS.end()),
             op_deadline: (!client.hard).then_some(client.op_deadline),
-            mountpoint: defaults.mountpoint,
+            sync: self.sync,
+            no_atime: self.no_atime,
+            // Root's own mount needs no exception for root.
+            allow_root: self.allow_root && !rustix::process::geteuid().is_root(),
+            private_acl: self.private_acl,
+            labels: self.labels.options(),
+            read_ahead_bytes: self.read_ahead,
+            ..defaults
         }
     }
 }

@@ -44,16 +44,11 @@ pub async fn run(
         description: format!("mount {} on {}, process {}", absolute(&args.dir)?.display(), host_name(), parent_id()),
         ..Options::default()
     };
-    let mount_options = wishes.for_mount(&args.dir, cluster, &options);
+    let mut mount_options = wishes.for_mount(&args.dir, cluster, &options);
     let (cluster_file, subdir) = (cluster.to_owned(), mount_options.subdir.clone());
-    dfs_fuse::origin::publish(Origin { cluster: config.cluster.to_string(), cluster_file, subdir }.encode());
-    let started_with = args.options.iter().cloned().chain([format!("cluster={}", cluster.display())]);
-    dfs_fuse::set_options(started_with.collect(), wishes.kernel_options());
-    dfs_fuse::set_labels(wishes.labels.options());
-    dfs_fuse::set_recovery_directory(recovery);
-    if let Some(bytes) = wishes.read_ahead {
-        dfs_fuse::set_read_ahead(bytes);
-    }
+    mount_options.origin = Origin { cluster: config.cluster.to_string(), cluster_file, subdir }.encode();
+    mount_options.typed = args.options.iter().cloned().chain([format!("cluster={}", cluster.display())]).collect();
+    mount_options.recovery_directory = Some(recovery);
     if let Some(threshold) = wishes.slow {
         dfs_metrics::set_slow_threshold(threshold);
     }
