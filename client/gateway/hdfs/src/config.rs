@@ -5,12 +5,14 @@ use std::ops::RangeInclusive;
 use std::str::FromStr;
 
 use ipnet::IpNet;
+use tokio_rustls::TlsAcceptor;
+
+use crate::auth::Kerberos;
 
 /// The default port for block data. HDFS uses 9866, which a datanode on the same machine may have taken.
 pub const DATA_PORT: u16 = 9001;
 
 /// The settings of a [`Gateway`](crate::Gateway). Both protocols are off by default.
-#[derive(Clone, Debug)]
 pub struct Config {
     /// Where to serve the namenode's RPC.
     pub rpc: Option<SocketAddr>,
@@ -42,6 +44,10 @@ pub struct Config {
     pub streams_max: u32,
     /// This machine's name in block locations.
     pub host_name: String,
+    /// Makes the gateway authenticate its callers.
+    pub kerberos: Option<Kerberos>,
+    /// Makes the gateway serve WebHDFS over TLS.
+    pub web_tls: Option<TlsAcceptor>,
 }
 
 impl Default for Config {
@@ -62,6 +68,8 @@ impl Default for Config {
             trash_minutes: 0,
             streams_max: 4096,
             host_name: "localhost".to_owned(),
+            kerberos: None,
+            web_tls: None,
         }
     }
 }

@@ -107,7 +107,7 @@ struct Connection {
 pub async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: Peer) -> io::Result<()> {
     let (reader, writer) = layer::split(stream);
     let stop = shared.stop.clone();
-    let mut pending_handshake = shared.kerberos.as_ref();
+    let mut pending_handshake = shared.fs.config.kerberos.as_ref();
     let mut connection = Connection { shared: shared.clone(), peer, reader, writer, open: None };
     loop {
         if connection.open.is_some() {

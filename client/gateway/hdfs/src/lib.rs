@@ -30,4 +30,3 @@ pub use config::{Config, DATA_PORT, Endpoint, parse_network};
 pub use ipnet::IpNet;
 pub use rpc::direct::DirectGateway;
 pub use server::Gateway;
-pub use server::{Security, secured};

@@ -204,7 +204,7 @@ impl Connection {
     /// `None` if Kerberos is off.
     async fn authenticate(&self, greeting: [u8; 7], reader: &mut Reader) -> std::result::Result<Option<Login>, Fatal> {
         let wants_sasl = frame::check_greeting(greeting)?;
-        let Some(kerberos) = &self.shared.kerberos else { return Ok(None) };
+        let Some(kerberos) = &self.shared.fs.config.kerberos else { return Ok(None) };
         let writer = &mut *self.writer.lock().await;
         let login = Box::pin(Handshake { shared: &self.shared, kerberos, reader, writer }.run(wants_sasl)).await;
         metrics::authentication("rpc", login.as_ref().ok().map(|login| login.method));
@@ -213,7 +213,7 @@ impl Connection {
 
     /// Combines the result of the handshake with the users that the connection context names.
     fn log_in(&self, proven: Option<Login>, UserInformation { effective, real }: UserInformation) -> Result<Login> {
-        if let Some((login, kerberos)) = proven.zip(self.shared.kerberos.as_ref()) {
+        if let Some((login, kerberos)) = proven.zip(self.shared.fs.config.kerberos.as_ref()) {
             return login.acting_for(kerberos, effective.as_deref());
         }
         let user = effective.or_else(|| real.clone()).unwrap_or_else(|| "nobody".to_owned());

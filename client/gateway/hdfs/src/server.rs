@@ -9,12 +9,10 @@ use dfs_client::Dfs;
 use futures::future::{BoxFuture, OptionFuture, join_all};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
-use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, info};
 
-use crate::auth::Kerberos;
 use crate::auth::delegation::{Tokens, records};
 use crate::config::{Config, Endpoint};
 use crate::contact::Contact;
@@ -36,21 +34,6 @@ pub(crate) const STREAM_DEADLINE: Duration = Duration::from_secs(480);
 pub struct Gateway {
     ports: Vec<(Port, TcpListener)>,
     fs: Fs,
-    security: Security,
-}
-
-#[derive(Default)]
-pub struct Security {
-    pub kerberos: Option<Kerberos>,
-    pub web_tls: Option<TlsAcceptor>,
-}
-
-/// Makes a gateway authenticate its callers, serve WebHDFS over TLS, or both.
-pub fn secured(gateway: Gateway, security: Security) -> Gateway {
-    if let Some(kerberos) = &security.kerberos {
-        info!(secret_id = kerberos.secret.id(), "HDFS clients must authenticate with Kerberos or a delegation token");
-    }
-    Gateway { security, ..gateway }
 }
 
 #[derive(Clone, Copy)]
@@ -92,8 +75,6 @@ impl Port {
 pub(crate) struct Shared {
     pub fs: Fs,
     pub key: LazyKey,
-    pub kerberos: Option<Kerberos>,
-    pub web_tls: Option<TlsAcceptor>,
     pub contact: Contact,
     pub rpc: rpc::State,
     pub data: data::State,
@@ -104,13 +85,11 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    pub fn new(fs: Fs, security: Security, stop: CancellationToken) -> Shared {
+    pub fn new(fs: Fs, stop: CancellationToken) -> Shared {
         Shared {
             data: data::State::new(fs.config.streams_max as usize),
             fs,
             key: LazyKey::default(),
-            kerberos: security.kerberos,
-            web_tls: security.web_tls,
             contact: Contact::default(),
             rpc: rpc::State::default(),
             stop,
@@ -120,7 +99,7 @@ impl Shared {
     }
 
     pub fn tokens(&self) -> Result<Tokens<'_>, Exception> {
-        let tokens = self.kerberos.as_ref().map(|kerberos| Tokens { kerberos, dfs: &self.fs.dfs });
+        let tokens = self.fs.config.kerberos.as_ref().map(|kerberos| Tokens { kerberos, dfs: &self.fs.dfs });
         tokens.ok_or_else(|| Exception::unsupported("delegation tokens without Kerberos"))
     }
 
@@ -153,17 +132,21 @@ impl Gateway {
             ports.push((port, TcpListener::bind(addr).await.map_err(failed)?));
             info!(%addr, port = port.name(), "serving HDFS");
         }
-        Ok(Gateway { ports, fs: Fs::new(dfs, config), security: Security::default() })
+        if let Some(kerberos) = &config.kerberos {
+            let secret_id = kerberos.secret.id();
+            info!(secret_id, "HDFS clients must authenticate with Kerberos or a delegation token");
+        }
+        Ok(Gateway { ports, fs: Fs::new(dfs, config) })
     }
 
     /// Serves until `stop` is cancelled, then gives running operations ten seconds to finish.
     pub async fn serve(self, stop: CancellationToken) {
-        let shared = Arc::new(Shared::new(self.fs, self.security, stop.clone()));
+        let shared = Arc::new(Shared::new(self.fs, stop.clone()));
         let mut ports = Vec::new();
         for (port, listener) in self.ports {
             ports.push(accept(shared.clone(), port, listener));
         }
-        let secret = shared.kerberos.as_ref().map(|kerberos| &kerberos.secret);
+        let secret = shared.fs.config.kerberos.as_ref().map(|kerberos| &kerberos.secret);
         let monitor = Box::pin(shared.contact.monitor(&shared.fs.dfs, &shared.fs.config.peers, secret));
         let sweep = OptionFuture::from(secret.map(|_| Box::pin(records::keep_sweeping(&shared.fs.dfs))));
         let trash = Box::pin(shared.fs.keep_emptying_trash());

@@ -91,14 +91,14 @@ impl LazyKey {
 
 impl Shared {
     pub async fn block_token(&self, claims: Claims) -> Result<Token> {
-        Ok(match &self.kerberos {
+        Ok(match &self.fs.config.kerberos {
             Some(kerberos) => credentials::block_token(&kerberos.secret, claims, now_ms()),
             None => self.key.get(&self.fs.dfs).await?.sign(&claims),
         })
     }
 
     pub async fn verify_block_token(&self, token: &Token) -> Result<Option<Claims>> {
-        Ok(match &self.kerberos {
+        Ok(match &self.fs.config.kerberos {
             Some(kerberos) => credentials::verify_block_token(&kerberos.secret, token, now_ms()),
             None => self.key.get(&self.fs.dfs).await?.verify(token),
         })

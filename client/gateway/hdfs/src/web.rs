@@ -55,7 +55,7 @@ pub async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: Peer) -> io::Re
     // Ends a connection whose client has stopped reading, for which hyper has no deadline.
     rustix::net::sockopt::set_tcp_user_timeout(&stream, STREAM_DEADLINE.as_millis() as u32)?;
     let stop = shared.stop.clone();
-    let stream: Box<dyn Transport> = match &shared.web_tls {
+    let stream: Box<dyn Transport> = match &shared.fs.config.web_tls {
         Some(tls) => match stop.run_until_cancelled(within(HEAD_DEADLINE, tls.accept(stream))).await {
             Some(accepted) => Box::new(accepted?),
             None => return Ok(()),
@@ -102,7 +102,7 @@ async fn execute(
     proof: &mut Option<HeaderValue>,
 ) -> Result<(String, Result<Response>)> {
     let (head, body) = request.into_parts();
-    browsers::admit(&shared.fs.config, &head.headers, shared.kerberos.is_some())?;
+    browsers::admit(&shared.fs.config, &head.headers, shared.fs.config.kerberos.is_some())?;
     let request = Request::parse(head.uri.path(), head.uri.query().unwrap_or_default())?;
     let login = auth::log_in(&shared, &request, &head.headers, proof).await?;
     shared.contact.require()?;

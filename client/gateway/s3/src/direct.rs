@@ -7,7 +7,6 @@ use http::HeaderMap;
 use s3s::dto::{CompleteMultipartUploadInput, CompletedMultipartUpload, CompletedPart};
 
 use crate::access::Audience;
-use crate::accounts::GroupSource;
 use crate::checksum::Digester;
 use crate::error::Error;
 use crate::object_key::ObjectKey;
@@ -18,17 +17,7 @@ use crate::record::{Metadata, Record};
 use crate::store::{Store, Target};
 use crate::uploads::Description;
 use crate::versions::id::VersionId;
-use crate::{Config, Server, lifecycle, xml};
-
-/// [`Server::bind`] for a gateway that has these host names.
-pub async fn bind(dfs: Dfs, config: Config, domains: &[String]) -> std::io::Result<Server> {
-    Server::bind_domains(dfs, config, domains).await
-}
-
-/// [`crate::keys::add`] for a caller whose groups have a known source.
-pub async fn add_key(dfs: &Dfs, caller: Caller, source: GroupSource) -> dfs_client::Result<crate::keys::AccessKey> {
-    crate::keys::add_from(dfs, caller, source).await
-}
+use crate::{lifecycle, xml};
 
 /// One user's requests to one bucket, without HTTP. They read no clock but tokio's, so they run in a simulation.
 pub struct Bucket {

@@ -37,11 +37,7 @@ struct Stored {
 }
 
 /// Creates a key for `caller`.
-pub async fn add(dfs: &Dfs, caller: Caller) -> Result<AccessKey> {
-    add_from(dfs, caller, GroupSource::Fixed).await
-}
-
-pub(crate) async fn add_from(dfs: &Dfs, caller: Caller, groups_from: GroupSource) -> Result<AccessKey> {
+pub async fn add(dfs: &Dfs, caller: Caller, groups_from: GroupSource) -> Result<AccessKey> {
     let stored = Stored { key: generate(caller), groups_from };
     store(dfs, ENABLED, &stored).await?;
     Ok(stored.key)

@@ -48,6 +48,8 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 pub struct Config {
     pub listen: SocketAddr,
+    /// The gateway's host names, below which a request's host can name a bucket.
+    pub domains: Vec<String>,
     /// The path of the directory that holds the buckets.
     pub root: Vec<Name>,
     /// The region that the gateway reports. Clients may sign for any region.
@@ -83,16 +85,12 @@ struct Connections {
 impl Server {
     /// Reads the certificate and binds the port. It does not contact the cluster.
     pub async fn bind(dfs: Dfs, config: Config) -> io::Result<Server> {
-        Server::bind_domains(dfs, config, &[]).await
-    }
-
-    pub(crate) async fn bind_domains(dfs: Dfs, config: Config, domains: &[String]) -> io::Result<Server> {
-        let Config { listen, root, region, upload_expiry, tls } = config;
+        let Config { listen, domains, root, region, upload_expiry, tls } = config;
         let tls = tls.as_ref().map(acceptor).transpose()?;
         let listener = TcpListener::bind(listen).await?;
         HeaderValue::try_from(&region).map_err(io::Error::other)?;
         let store = Store { upload_expiry: Some(upload_expiry), ..Store::new(dfs, root, region) };
-        let gateway = Arc::new(Gateway::new(store.clone(), Domains::new(domains)));
+        let gateway = Arc::new(Gateway::new(store.clone(), Domains::new(&domains)));
         let connections = Connections { gateway, tls, tasks: store.tasks.clone(), crowded: Arc::default() };
         metrics::register();
         info!(%listen, tls = connections.tls.is_some(), "serving S3");

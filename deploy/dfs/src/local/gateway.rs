@@ -11,7 +11,6 @@ use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_rpc::pki::Authority;
 use dfs_rpc::small_file;
 use dfs_s3::GroupSource;
-use dfs_s3::direct::add_key;
 use dfs_s3::keys::{self, AccessKey};
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
@@ -135,7 +134,7 @@ impl Gateway {
         let mut key = keys::get(&dfs, &self.access_key).await?;
         if key.is_none() && create {
             let source = GroupSource::of_user(users::caller().uid, false, true).await?;
-            self.access_key.clone_from(&key.insert(add_key(&dfs, users::caller(), source).await?).id);
+            self.access_key.clone_from(&key.insert(keys::add(&dfs, users::caller(), source).await?).id);
             self.save(layout)?;
         }
         dfs.shutdown().await?;

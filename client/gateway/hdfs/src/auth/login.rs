@@ -38,7 +38,7 @@ impl Login {
 
     pub async fn identify(&self, shared: &Shared, client: IpAddr) -> Result<Identity> {
         let (users, user) = (&shared.fs.users, &self.user);
-        let Some(Kerberos { settings, .. }) = &shared.kerberos else {
+        let Some(Kerberos { settings, .. }) = &shared.fs.config.kerberos else {
             return users.identify(user, self.proxy.as_deref()).await;
         };
         assert_ne!(self.method, Method::Simple, "a port has skipped its authentication");

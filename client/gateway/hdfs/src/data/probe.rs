@@ -32,7 +32,7 @@ pub async fn ask(gateway: SocketAddr, secret: Option<&Secret>) -> io::Result<()>
 impl Connection {
     pub(super) async fn answer_probe(&mut self) -> Result<(), Failure> {
         let shared = &self.shared;
-        if let Some(kerberos) = &shared.kerberos {
+        if let Some(kerberos) = &shared.fs.config.kerberos {
             let (challenge, mut password) = (rand::random::<[u8; 16]>(), [0; PASSWORD_BYTES]);
             within(PROBE_INTERVAL, self.writer.send(&challenge[..])).await?;
             within(PROBE_INTERVAL, self.reader.read_exact(&mut password)).await?;

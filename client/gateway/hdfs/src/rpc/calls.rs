@@ -140,7 +140,7 @@ impl Call<'_> {
                 packet_bytes: PACKET_BYTES,
                 replication: config.replication.into(),
                 buffer_bytes: 4096,
-                encrypts_data: self.shared.kerberos.as_ref().is_some_and(Kerberos::encrypts_data),
+                encrypts_data: self.shared.fs.config.kerberos.as_ref().is_some_and(Kerberos::encrypts_data),
                 trash_minutes: config.trash_minutes.into(),
                 checksum: Kind::Crc32c as u32,
                 storage_policy: HOT.0,

@@ -11,7 +11,7 @@ use crate::auth::login::{Login, Method};
 use crate::config::Config;
 use crate::fs::Fs;
 use crate::messages::{MethodHeader, RequestHeader};
-use crate::server::{Peer, Security, Shared};
+use crate::server::{Peer, Shared};
 
 const SUPERUSER: &str = "hdfs";
 
@@ -20,7 +20,7 @@ pub struct DirectGateway(Shared);
 impl DirectGateway {
     pub fn new(dfs: Dfs) -> DirectGateway {
         let config = Config { superuser: Some(SUPERUSER.to_owned()), ..Config::default() };
-        DirectGateway(Shared::new(Fs::new(dfs, config), Security::default(), CancellationToken::new()))
+        DirectGateway(Shared::new(Fs::new(dfs, config), CancellationToken::new()))
     }
 
     pub fn dfs(&self) -> &Dfs {

@@ -31,7 +31,7 @@ pub async fn log_in(
     headers: &HeaderMap,
     proof: &mut Option<HeaderValue>,
 ) -> Result<Login> {
-    let Some(kerberos) = &shared.kerberos else {
+    let Some(kerberos) = &shared.fs.config.kerberos else {
         let real = request.text("user.name").unwrap_or("nobody");
         let user = request.text("doas").unwrap_or(real).to_owned();
         return Ok(Login { method: Method::Simple, user, proxy: Some(real.to_owned()) });

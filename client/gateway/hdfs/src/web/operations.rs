@@ -102,7 +102,7 @@ impl Call {
                 "writePacketSize": 65_536,
                 "fileBufferSize": 4096,
                 "replication": self.fs().config.replication,
-                "encryptDataTransfer": self.shared.kerberos.as_ref().is_some_and(Kerberos::encrypts_data),
+                "encryptDataTransfer": self.shared.fs.config.kerberos.as_ref().is_some_and(Kerberos::encrypts_data),
                 "trashInterval": self.fs().config.trash_minutes,
                 "keyProviderUri": "",
             }})),

@@ -129,7 +129,7 @@ impl Call {
 
     /// The address comes from the request, so that it also works behind a port mapping.
     pub(super) fn base_url(&self) -> Result<String> {
-        let scheme = if self.shared.web_tls.is_some() { "https" } else { "http" };
+        let scheme = if self.shared.fs.config.web_tls.is_some() { "https" } else { "http" };
         match (&self.fs().config.web_url, &self.host) {
             (Some(url), _) => Ok(url.clone()),
             (None, Some(host)) if host.parse::<Authority>().is_ok() => Ok(format!("{scheme}://{host}")),

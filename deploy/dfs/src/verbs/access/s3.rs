@@ -5,7 +5,6 @@ use dfs_cli::{units, users};
 use dfs_client::{Caller, Dfs, Options};
 use dfs_proto::Timestamp;
 use dfs_s3::GroupSource;
-use dfs_s3::direct::add_key;
 use dfs_s3::keys::disabled::{confirm_key, list_disabled_keys};
 use dfs_s3::keys::{self, AccessKey};
 use serde_json::{Value, json};
@@ -83,7 +82,7 @@ async fn add(context: &Context, dfs: &Dfs, user: Option<String>, groups: Option<
     };
     let source = GroupSource::of_user(caller.uid, !names_group, groups.is_none()).await?;
     let caller = users::with_key_groups(caller, groups.as_deref())?;
-    let key = add_key(dfs, caller, source).await?;
+    let key = keys::add(dfs, caller, source).await?;
     if key.caller.uid == 0 {
         context.out.warning("this key acts as root, so it can read and change every bucket");
     }

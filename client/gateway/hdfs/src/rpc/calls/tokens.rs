@@ -25,7 +25,7 @@ impl Call<'_> {
     }
 
     pub(super) fn encryption_key(&self) -> Reply {
-        let kerberos = self.shared.kerberos.as_ref().filter(|kerberos| kerberos.encrypts_data());
+        let kerberos = self.shared.fs.config.kerberos.as_ref().filter(|kerberos| kerberos.encrypts_data());
         wrapped(kerberos.map(|kerberos| encryption_key(&kerberos.secret, now_ms())))
     }
 }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use dfs_cli::context::host_name;
 use dfs_cli::error::{Failure, Result};
 use dfs_client::{ClusterConfig, Dfs};
-use dfs_hdfs::{Config, Endpoint, Gateway, IpNet, Security, parse_network, secured};
+use dfs_hdfs::{Config, Endpoint, Gateway, IpNet, parse_network};
 use tokio_util::sync::CancellationToken;
 
 use super::{Serving, kerberos, parse_listen};
@@ -99,19 +99,29 @@ pub async fn start(
     cluster: &ClusterConfig,
     stop: CancellationToken,
 ) -> Result<Serving> {
-    let mut config = Config::default();
-    (config.rpc, config.data, config.web) = (args.hdfs, args.hdfs_data, args.webhdfs);
-    (config.allow, config.superuser, config.proxy_users) = (args.hdfs_allow, args.hdfs_superuser, args.hdfs_proxy_user);
-    (config.peers, config.advertise, config.web_url) = (args.hdfs_peer, args.hdfs_advertise, args.webhdfs_url);
-    config.block_bytes = args.hdfs_block_mib << 20;
-    config.id_range = args.hdfs_id_range;
-    (config.trash_minutes, config.streams_max) = (args.hdfs_trash_minutes, args.hdfs_streams);
-    config.replication = cluster.replication;
-    config.host_name = host_name();
     let tls = args.webhdfs_cert.zip(args.webhdfs_key).map(|(cert, key)| dfs_rpc::https_config(&cert, &key));
     let tls = tls.transpose().map_err(|error| Failure::failed(format!("cannot serve WebHDFS: {error}")))?;
-    let security = Security { kerberos: kerberos.load(&config, tls.is_some())?, web_tls: tls.map(Into::into) };
-    if security.kerberos.is_some() && config.allow.is_empty() {
+    let mut config = Config {
+        rpc: args.hdfs,
+        data: args.hdfs_data,
+        web: args.webhdfs,
+        allow: args.hdfs_allow,
+        superuser: args.hdfs_superuser,
+        proxy_users: args.hdfs_proxy_user,
+        id_range: args.hdfs_id_range,
+        advertise: args.hdfs_advertise,
+        peers: args.hdfs_peer,
+        web_url: args.webhdfs_url,
+        block_bytes: args.hdfs_block_mib << 20,
+        replication: cluster.replication,
+        trash_minutes: args.hdfs_trash_minutes,
+        streams_max: args.hdfs_streams,
+        host_name: host_name(),
+        kerberos: None,
+        web_tls: tls.map(Into::into),
+    };
+    config.kerberos = kerberos.load(&config)?;
+    if config.kerberos.is_some() && config.allow.is_empty() {
         config.allow = ["0.0.0.0/0", "::/0"].into_iter().flat_map(parse_network).collect();
     }
     if let Some(addr) = config.exposed() {
@@ -124,7 +134,7 @@ pub async fn start(
         Failure::failed(error.to_string()).hint("choose other addresses with --hdfs, --hdfs-data and --webhdfs")
     })?;
     Ok(Box::pin(async move {
-        secured(gateway, security).serve(stop).await;
+        gateway.serve(stop).await;
         Ok(())
     }))
 }

@@ -51,12 +51,14 @@ impl Args {
     }
 
     /// `None` if Kerberos is off.
-    pub fn load(self, config: &Config, has_tls: bool) -> Result<Option<Kerberos>> {
+    pub fn load(self, config: &Config) -> Result<Option<Kerberos>> {
         let Some(keytab) = self.hdfs_keytab else { return Ok(None) };
         if config.rpc.is_none() && config.web.is_none() {
             return Err(Failure::usage("--hdfs-keytab needs --hdfs or --webhdfs"));
         }
-        if let Some(addr) = config.web.filter(|addr| !has_tls && !addr.ip().to_canonical().is_loopback()) {
+        if let Some(addr) =
+            config.web.filter(|addr| config.web_tls.is_none() && !addr.ip().to_canonical().is_loopback())
+        {
             return Err(Failure::usage(format!("WebHDFS at {addr} would send delegation tokens unencrypted"))
                 .hint("give --webhdfs-cert and --webhdfs-key, or listen on loopback behind a TLS proxy"));
         }

@@ -89,12 +89,13 @@ pub async fn start(args: Args, dfs: &Dfs, stop: CancellationToken) -> Result<Ser
     let listen = args.s3.unwrap_or((Ipv4Addr::LOCALHOST, DEFAULT_PORT).into());
     let config = Config {
         listen,
+        domains: args.s3_domain,
         root: args.s3_root.names().to_vec(),
         region: args.s3_region,
         upload_expiry: args.s3_upload_expiry,
         tls: args.s3_cert.zip(args.s3_key).map(|(cert, key)| Tls { cert, key }),
     };
-    let server = dfs_s3::direct::bind(dfs.clone(), config, &args.s3_domain).await.map_err(|error| {
+    let server = dfs_s3::Server::bind(dfs.clone(), config).await.map_err(|error| {
         let failure = Failure::io(format!("cannot serve S3 on {listen}"), &error);
         if error.raw_os_error().is_some() { failure.hint("choose another address with --s3") } else { failure }
     })?;
