@@ -9,7 +9,7 @@ use dfs_proto::msg::confirmation::ConfirmedKeys;
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::{NodeId, WireError, codec};
-use dfs_rpc::{Connection, RpcError, Tls, call_namenode, node_keys};
+use dfs_rpc::{Connection, RpcError, Tls, call_namenode};
 use parking_lot::RwLock;
 use tracing::warn;
 
@@ -35,7 +35,7 @@ impl Confirmations {
                 ConfirmedKeys::only([])
             }
         };
-        node_keys::admit_only(tls, keys.nodes.clone());
+        tls.admit_only(keys.nodes.clone());
         Confirmations(RwLock::new(keys))
     }
 
@@ -66,7 +66,7 @@ pub async fn report(node: &Node, leader: &Connection) -> Result<(), RpcError> {
 /// Replaces the copy with the leader's list. Returns whether the leader has responded.
 pub async fn fetch(node: &Node, leader: &Connection) -> bool {
     let Some(keys) = ask(leader).await else { return false };
-    node_keys::admit_only(node.pool.endpoint().tls(), keys.nodes.clone());
+    node.pool.endpoint().tls().admit_only(keys.nodes.clone());
     let earlier = std::mem::replace(&mut *node.confirmations.0.write(), keys.clone());
     if earlier != keys
         && let Err(error) = save_confirmed_keys(&node.config.data_dir, &keys).await

@@ -8,7 +8,6 @@ use std::time::Duration;
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::{NodeId, Role, WireError, refusals};
-use dfs_rpc::pool::set_revoked;
 use dfs_rpc::tls::updates::{apply, check_in};
 use dfs_rpc::{Connection, Pool, RpcError, call_namenode, small_file};
 use parking_lot::RwLock;
@@ -42,7 +41,7 @@ impl Revocations {
         let path = data_dir.join("REVOKED");
         let text = std::fs::read_to_string(&path).unwrap_or_default();
         let ids: BTreeSet<NodeId> = text.lines().filter_map(|line| line.parse().ok()).map(NodeId).collect();
-        set_revoked(pool, GroupId::default(), Role::Datanode, &ids);
+        pool.set_revoked(GroupId::default(), Role::Datanode, &ids);
         Revocations { path, ids: RwLock::new(ids), digest: AtomicU64::new(0), refreshed: Mutex::new(None) }
     }
 
@@ -60,7 +59,7 @@ impl Revocations {
             let mut known = self.ids.write();
             known.extend(ids);
             // This node must not forward appends to a revoked datanode either.
-            set_revoked(pool, GroupId::default(), Role::Datanode, &known);
+            pool.set_revoked(GroupId::default(), Role::Datanode, &known);
             known.iter().map(|id| format!("{id}\n")).collect()
         };
         if let Err(error) = replace_file(&self.path, text).await {

@@ -3,7 +3,6 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use dfs_metrics::{Listener, Router};
-use dfs_rpc::endpoint::data_server;
 use dfs_rpc::{Endpoint, Pool, Tls, duplicates, serve};
 use futures::future::BoxFuture;
 use tokio::sync::oneshot;
@@ -65,14 +64,14 @@ async fn live(config: Config, started: oneshot::Sender<()>, shutdown: Cancellati
     let store =
         tokio::task::spawn_blocking(move || Store::open(&opening)).await?.context("cannot open the chunk store")?;
     store.configure_classes(&config.classes)?;
-    let endpoint = data_server(&config.network, &tls, config.listen)
+    let endpoint = Endpoint::data_server(&config.network, &tls, config.listen)
         .with_context(|| format!("cannot listen on {}", config.listen))?;
     let listener = Listener::of_node(&config.monitoring, config.listen)?;
     let (orders, queues) = Orders::new();
     let addr = config.advertise.unwrap_or(endpoint.local_addr()?);
     let pool = Pool::new(endpoint.clone());
     // From the address of the data port, which may be the only one that the firewalls of other machines admit.
-    let paths = PathChecks::new(Endpoint::server_on(&config.network, &tls, (config.listen.ip(), 0).into(), &[])?);
+    let paths = PathChecks::new(Endpoint::server(&config.network, &tls, (config.listen.ip(), 0).into(), &[])?);
     let node = Arc::new(Node::new(config, addr, Arc::new(store), pool, paths, orders));
     info!(node = %me.id, name = node.config.name, %addr, "datanode started");
     if node.config.bulk_tcp {

@@ -56,7 +56,7 @@ use dfs_proto::msg::data::{ReplicaState, ReplicaStatus};
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::node::{Pace, ReplicaReport, ScrubStatus, VolumeStatus};
 use dfs_proto::{ChunkId, ClusterId, Epoch};
-use dfs_rpc::encryption::{Encryption, contents};
+use dfs_rpc::encryption::Encryption;
 use dfs_rpc::{Home, HomeError};
 use futures::TryFutureExt;
 use futures::future::BoxFuture;
@@ -440,7 +440,7 @@ pub fn forget_unused_default_volume(config: &Config) -> anyhow::Result<()> {
     let open = |dir: &Path| Home::open(dir, config.identity());
     let (Ok(_lock), Ok(home)) = (open(&config.data_dir), open(&dir)) else { return Ok(()) };
     for name in ["chunks", "trash"] {
-        if encrypted::has_files(&contents(&home).join(name))? {
+        if encrypted::has_files(&home.contents().join(name))? {
             return Ok(());
         }
     }

@@ -51,7 +51,7 @@ pub async fn sync_lazily(node: Arc<Node>, stop: CancellationToken) {
 pub async fn maintain_volumes(node: Arc<Node>, stop: CancellationToken) {
     let mut rounds = Rounds::every(node.config.heartbeat_interval_ms, stop);
     while rounds.next().await {
-        dfs_rpc::pool::close_unused(&node.pool, Duration::MAX);
+        node.pool.close_unused(Duration::MAX);
         // The trash does not expire by a clock that has not been compared with the leader's.
         let times = GroupId::all().filter_map(|group| Some(node.leader_clock(group)?.earliest().secs));
         let now_s = times.min().map_or(0, |secs| u64::try_from(secs).unwrap_or(0));

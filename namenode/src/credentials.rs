@@ -10,7 +10,7 @@ use dfs_proto::msg::confirmation::ConfirmedKeys;
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::keys::{EXPIRY_WARNING_S, Expiring};
 use dfs_proto::{NodeId, PeerIdentity, WireError, codec};
-use dfs_rpc::{Connection, Handler, RecvStream, SendStream, Tls, node_keys};
+use dfs_rpc::{Connection, Handler, RecvStream, SendStream, Tls};
 use parking_lot::{Mutex, RwLock};
 use tokio::time::Instant;
 
@@ -142,7 +142,7 @@ impl Namenode {
         let keys = self.read(confirmed_keys)?;
         let bytes = codec::encode(&keys).ok().filter(|_| keys != ConfirmedKeys::ALL);
         *confirmed = bytes.map_or(0, |bytes| digest(blake3::hash(&bytes)));
-        node_keys::admit_only(&credentials.tls, keys.nodes);
+        credentials.tls.admit_only(keys.nodes);
         Ok(())
     }
 

@@ -2,7 +2,6 @@
 
 use anyhow::{Context, ensure};
 use dfs_proto::{NodeId, PeerIdentity, Role, Timestamp};
-use dfs_rpc::encryption::contents;
 use dfs_rpc::{Home, Tls};
 
 use crate::config::Config;
@@ -25,7 +24,7 @@ pub struct Left {
 /// When the namenode runs, its folder is damaged or another's, or it never took part in a group.
 pub fn look(config: &Config) -> anyhow::Result<Left> {
     let home = own_folder(config)?;
-    let raft::Left { others, last_index, applied_at } = raft::look(config.node, &contents(&home))?;
+    let raft::Left { others, last_index, applied_at } = raft::look(config.node, &home.contents())?;
     let name = |(id, member): (u64, raft::Member)| match member.name.is_empty() {
         true => format!("namenode {id}"),
         false => member.name,
@@ -40,7 +39,7 @@ pub fn look(config: &Config) -> anyhow::Result<Left> {
 /// As `look`.
 pub fn recover(config: &Config) -> anyhow::Result<()> {
     let home = own_folder(config)?;
-    raft::go_alone(config.node, &config.member(), &contents(&home))?;
+    raft::go_alone(config.node, &config.member(), &home.contents())?;
     Ok(())
 }
 

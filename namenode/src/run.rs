@@ -8,7 +8,6 @@ use dfs_console::HealthRules;
 use dfs_meta::Event;
 use dfs_metrics::Listener;
 use dfs_proto::{NodeId, Plane, Role};
-use dfs_rpc::encryption::contents;
 use dfs_rpc::{Endpoint, Pool, Tls, duplicates};
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
@@ -79,9 +78,9 @@ async fn live(
     );
     let home = create_or_open_directory(&config, me)?;
     duplicates::require_unmarked(home.path()).map_err(anyhow::Error::msg)?;
-    let config = Config { data_dir: contents(&home), ..config };
-    let meta = Endpoint::server_on(&config.network, &tls, config.listen, &[Plane::Meta])?;
-    let raft = Endpoint::server_on(&config.network, &tls, config.raft_listen, &[Plane::Raft])?;
+    let config = Config { data_dir: home.contents(), ..config };
+    let meta = Endpoint::server(&config.network, &tls, config.listen, &[Plane::Meta])?;
+    let raft = Endpoint::server(&config.network, &tls, config.raft_listen, &[Plane::Raft])?;
     let listener = Listener::of_node(&config.monitoring, config.listen)?;
 
     let background = Background::start(&config.network).context("cannot start the background threads")?;
@@ -176,7 +175,7 @@ async fn build(
     let options = options(&config, disk);
     let (consensus, raft_server) =
         Consensus::start(options, &config.data_dir, state.clone(), links, hints, watches.clone(), fail.clone()).await?;
-    let checker = Endpoint::server_on(&config.network, endpoint.tls(), (config.listen.ip(), 0).into(), &[])?;
+    let checker = Endpoint::server(&config.network, endpoint.tls(), (config.listen.ip(), 0).into(), &[])?;
     let process = Arc::new(Process::new(config, checker, fail.clone()));
     let namenode = Namenode::new(process, endpoint.tls().identity().cluster, consensus, state, watches, groups);
     namenode.follow_revocations()?;

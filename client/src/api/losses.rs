@@ -95,5 +95,5 @@ pub async fn lost_changes(dfs: &Dfs, acknowledge: bool) -> Result<Vec<LostChange
 
 /// Why the nodes refuse this client, if its certificate has expired and the file has no renewed one.
 pub fn expired_certificate(dfs: &Dfs) -> Option<String> {
-    dfs_rpc::tls::expired(&dfs.client.key.tls)
+    dfs.client.key.tls.expired()
 }

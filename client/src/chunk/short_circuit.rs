@@ -18,7 +18,6 @@ use dfs_proto::msg::data::{FRAME_HEADER_LEN, LocalChunk, LocalOpen, LocalUse};
 use dfs_proto::msg::meta::{ChunkLocation, ReplicaAt};
 use dfs_proto::{Capability, ChunkId, Extent, FrameHeader, NodeId, Role, WireError};
 use dfs_rpc::cold::{self, COLD_MIN};
-use dfs_rpc::pool::until_revoked;
 use dfs_rpc::{LocalStream, RpcError, buffers};
 use parking_lot::Mutex;
 use rustix::buffer::spare_capacity;
@@ -372,7 +371,7 @@ impl Local {
                             return Ok(None);
                         };
                         let (asks, asked) = mpsc::channel(ASKS_MAX);
-                        let revoked = until_revoked(&datanodes.pool, Role::Datanode, replica.node);
+                        let revoked = datanodes.pool.until_revoked(Role::Datanode, replica.node);
                         tokio::spawn(keep(self.files.clone(), replica.node, stream, asked, revoked));
                         kept.insert(asks).clone()
                     }

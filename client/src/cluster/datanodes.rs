@@ -11,7 +11,6 @@ use std::task::Poll;
 
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::{ChunkId, NodeId, Plane, Role};
-use dfs_rpc::pool::require_unrevoked;
 use dfs_rpc::{Connection, Pool, RpcError, Target};
 
 use crate::config::NodeAddr;
@@ -46,7 +45,7 @@ impl Datanodes {
         let first = std::future::poll_fn(|context| Poll::Ready(connecting.as_mut().poll(context))).await;
         if !matches!(first, Poll::Ready(Ok(_))) {
             // The leader must not be told that the path to a revoked node is broken.
-            require_unrevoked(&self.pool, &target)?;
+            self.pool.require_unrevoked(&target)?;
             self.reachability.connecting(self.pool.endpoint(), target);
         }
         match first {

@@ -6,7 +6,6 @@ use dfs_proto::msg::group::GroupStatus;
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::{NodeId, Role};
 use dfs_rpc::Pool;
-use dfs_rpc::pool::set_revoked;
 use parking_lot::Mutex;
 
 /// The list of one metadata group, and the pools that follow it.
@@ -40,7 +39,7 @@ impl RevokedNodes {
     fn change(&self, change: impl FnOnce(&mut BTreeSet<NodeId>)) {
         let mut ids = self.ids.lock();
         change(&mut ids);
-        set_revoked(&self.namenodes, self.group, Role::Namenode, &ids);
-        set_revoked(&self.datanodes, self.group, Role::Datanode, &ids);
+        self.namenodes.set_revoked(self.group, Role::Namenode, &ids);
+        self.datanodes.set_revoked(self.group, Role::Datanode, &ids);
     }
 }

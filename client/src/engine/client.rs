@@ -6,8 +6,6 @@ use std::time::Duration;
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Op, OpReply, Query};
 use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::{Caller, ErrorKind, RequestId, SessionId};
-use dfs_rpc::endpoint::data_client;
-use dfs_rpc::pool::close_unused;
 use dfs_rpc::{Endpoint, Moment, Pool, Tls};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -93,8 +91,9 @@ impl Client {
                 ),
             ));
         }
-        let meta = Pool::new(Endpoint::client_on(&options.network, &tls)?);
-        let datanodes = Arc::new(Datanodes::new(Pool::new(data_client(&options.network, &tls)?), &config.datanodes));
+        let meta = Pool::new(Endpoint::client(&options.network, &tls)?);
+        let datanodes =
+            Arc::new(Datanodes::new(Pool::new(Endpoint::data_client(&options.network, &tls)?), &config.datanodes));
         let shared = SharedReads::new(&options);
         Ok(Client::start(config, options, &tls, meta, datanodes, shared, None))
     }
@@ -169,8 +168,8 @@ impl Client {
 
     /// Called every second.
     pub fn close_unused_connections(&self) {
-        close_unused(&self.meta, NAMENODE_UNUSED);
-        close_unused(&self.datanodes.pool, DATANODE_UNUSED);
+        self.meta.close_unused(NAMENODE_UNUSED);
+        self.datanodes.pool.close_unused(DATANODE_UNUSED);
     }
 
     pub fn deadline(&self) -> Deadline {

@@ -78,7 +78,7 @@ impl Cluster {
         let serve = |role, id: u64, plane| {
             let addr = SocketAddr::from(([10, 0, 0, id as u8], 7000));
             let tls = Tls::load(&identity(role, id)).unwrap();
-            Endpoint::server_on(&fabric.host(addr.ip()), &tls, addr, &[plane]).unwrap()
+            Endpoint::server(&fabric.host(addr.ip()), &tls, addr, &[plane]).unwrap()
         };
 
         let replicas: Replicas = Arc::default();

@@ -6,7 +6,6 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use dfs_proto::{PeerIdentity, Role};
-use dfs_rpc::encryption::contents;
 use dfs_rpc::home::{identity_of, reassign};
 use dfs_rpc::{Home, HomeError};
 use tracing::info;
@@ -36,7 +35,7 @@ impl Store {
         // This fails while the owner uses the volume.
         let home = Home::open(dir, owner)?;
         let io = |source| HomeError::Io { path: dir.to_owned(), source };
-        if !contents(&home).join("chunks").try_exists().map_err(io)? {
+        if !home.contents().join("chunks").try_exists().map_err(io)? {
             return Err(VolumeError::NoChunks(dir.to_owned()));
         }
         self.require_same_forming(dir)?;

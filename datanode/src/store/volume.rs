@@ -72,7 +72,7 @@ pub struct Volume {
 impl Volume {
     /// Takes an identified folder into use: makes what is missing in it and removes unfinished copies.
     pub fn open(number: usize, home: Home, reserve_bytes: u64) -> io::Result<Volume> {
-        let (path, contents) = (home.path().to_owned(), encryption::contents(&home));
+        let (path, contents) = (home.path().to_owned(), home.contents());
         for folder in ["chunks", "incoming", "trash"] {
             let folder = contents.join(folder);
             fs::create_dir_all(&folder)?;

@@ -20,7 +20,9 @@ use dfs_proto::{
     Role, Timestamp, WireError,
 };
 use dfs_rpc::pki::Authority;
-use dfs_rpc::{Connection, Endpoint, Handler, Pool, RecvStream, RpcError, SendStream, Target, Tls, TlsFiles, serve};
+use dfs_rpc::{
+    Connection, Endpoint, Handler, Network, Pool, RecvStream, RpcError, SendStream, Target, Tls, TlsFiles, serve,
+};
 use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::sync::{Notify, watch};
@@ -127,11 +129,11 @@ impl Rig {
         let stop = CancellationToken::new();
         let tls = load(&issue(&authority, &dir, Role::Namenode, NAMENODE));
         let tls = if release == Release::Previous { tls.posing_as_previous_release() } else { tls };
-        let endpoint = Endpoint::server(&tls, "127.0.0.1:0".parse().unwrap(), &[Plane::Meta]).unwrap();
+        let endpoint = Endpoint::server(&Network::Udp, &tls, "127.0.0.1:0".parse().unwrap(), &[Plane::Meta]).unwrap();
         let namenode_addr = endpoint.local_addr().unwrap();
         tokio::spawn(serve(endpoint, namenode.clone(), stop.clone(), Duration::ZERO));
         let tls = load(&issue(&authority, &dir, Role::Client, CLIENT));
-        let client = Pool::new(Endpoint::client(&tls).unwrap());
+        let client = Pool::new(Endpoint::client(&Network::Udp, &tls).unwrap());
         let mut rig =
             Rig { dir, authority, namenode, namenode_addr, nodes: HashMap::new(), client, stop, heartbeat_interval_ms };
         for node in 1..=count {
@@ -209,7 +211,7 @@ impl Rig {
     /// A datanode that opens every chunk and then never says anything again.
     pub fn start_silent(&self, node: u64) -> ReplicaAt {
         let tls = load(&issue(&self.authority, &self.dir, Role::Datanode, NodeId(node)));
-        let endpoint = Endpoint::server(&tls, "127.0.0.1:0".parse().unwrap(), &[Plane::Data]).unwrap();
+        let endpoint = Endpoint::server(&Network::Udp, &tls, "127.0.0.1:0".parse().unwrap(), &[Plane::Data]).unwrap();
         let addr = endpoint.local_addr().unwrap();
         tokio::spawn(serve(endpoint, Arc::new(Silent), self.stop.clone(), Duration::ZERO));
         ReplicaAt { node: NodeId(node), addr }
@@ -321,7 +323,7 @@ impl Rig {
     /// Asks a node as a client or as an administrator.
     pub async fn manage(&self, role: Role, node: u64, request: Manage) -> Result<ManageReply, RpcError> {
         let tls = load(&issue(&self.authority, &self.dir, role, NodeId(900)));
-        let pool = Pool::new(Endpoint::client(&tls).unwrap());
+        let pool = Pool::new(Endpoint::client(&Network::Udp, &tls).unwrap());
         let target = Target { plane: Plane::Data, role: Role::Datanode, node: NodeId(node), addr: self.addr(node) };
         let connection = pool.get(&target).await?;
         dfs_rpc::call(&connection, &DataRequest::Manage(request), PATIENCE).await

@@ -10,7 +10,7 @@ use dfs_cli::error::{Failure, Result};
 use dfs_cli::layout::PKI;
 use dfs_client::{Dfs, Options};
 use dfs_proto::Role;
-use dfs_rpc::pki::joining::{certify_again, new_key, public_key};
+use dfs_rpc::pki::joining::{new_key, public_key};
 use dfs_rpc::pki::{self, Authority};
 use serde::{Deserialize, Serialize};
 
@@ -53,7 +53,7 @@ pub async fn make(context: &Context, repository: &Repository, dir: &Path) -> Res
             continue;
         }
         let key = new_key()?;
-        let certificate = certify_again(&authority, &node.certificate, &public_key(&key)?, record.cutoff_ms)?;
+        let certificate = authority.certify_again(&node.certificate, &public_key(&key)?, record.cutoff_ms)?;
         durable::write(&node.path.with_extension("key"), durable::PRIVATE, key)?;
         pki::replace_certificate(&node.path, &certificate)?;
         durable::save(&record_beside(&node.path), &record)?;

@@ -17,7 +17,6 @@ use dfs_proto::msg::backup::BackupManifest;
 use dfs_proto::msg::confirmation::{ConfirmedKeys, NodeKeys};
 use dfs_proto::msg::groups::GroupId;
 use dfs_rpc::Tls;
-use dfs_rpc::encryption::contents;
 use dfs_rpc::node_keys::certified_ms;
 use dfs_rpc::tls::updates::generations;
 
@@ -122,7 +121,7 @@ pub fn restore(
     );
     let members = members(config, &manifest, alone)?;
     let home = create_or_open_directory(config, me)?;
-    let dir = &contents(&home);
+    let dir = &home.contents();
     let has_snapshot = fs::read_dir(dir.join("snapshots")).is_ok_and(|mut entries| entries.next().is_some());
     ensure!(
         !has_snapshot && StateStore::open(&dir.join("state"))?.mark()?.is_none(),

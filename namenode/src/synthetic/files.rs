@@ -21,7 +21,7 @@ pub fn synthesize_files(config: &Config, count: u64) -> anyhow::Result<()> {
     let home = own_folder(config)?;
     ensure!((1..=1_000_000_000).contains(&count), "the number of files must be from 1 to one billion");
     ensure!(config.peers.iter().all(|peer| peer.id == config.node), "the cluster must have only one namenode");
-    let state = StateStore::open(&dfs_rpc::encryption::contents(&home).join("state"))?;
+    let state = StateStore::open(&home.contents().join("state"))?;
     let mut totals = state.read(rows::totals)?;
     let is_new = (totals.counts.files, totals.counts.directories) == (1, 1) && state.read(rows::governed)?.is_none();
     ensure!(is_new && state.is_finalized(), "the cluster must be new, with one file and nothing else");

@@ -195,7 +195,7 @@ fn a_change_whose_leader_dies_is_finished_by_the_next_one() {
         let (asked, go) = std::sync::mpsc::channel();
         let asking = group.runtime.spawn(async move {
             let tls = dfs_rpc::Tls::load(&tls).unwrap();
-            let pool = dfs_rpc::Pool::new(dfs_rpc::Endpoint::client(&tls).unwrap());
+            let pool = dfs_rpc::Pool::new(dfs_rpc::Endpoint::client(&dfs_rpc::Network::Udp, &tls).unwrap());
             let target = dfs_rpc::Target {
                 plane: dfs_proto::Plane::Meta,
                 role: Role::Namenode,

@@ -15,7 +15,7 @@ use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, NewNode, Op, OpReply,
 use dfs_proto::msg::node::{Heartbeat, HeartbeatReply, NodeReply, NodeRequest};
 use dfs_proto::{Caller, ClusterId, ErrorKind, InodeId, Name, NodeId, Plane, RequestId, Role, SessionId, WireError};
 use dfs_rpc::pki::Authority;
-use dfs_rpc::{Endpoint, Pool, RecvStream, RpcError, SendStream, Target, Tls, TlsFiles};
+use dfs_rpc::{Endpoint, Network, Pool, RecvStream, RpcError, SendStream, Target, Tls, TlsFiles};
 use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
@@ -246,7 +246,7 @@ impl Group {
 
     pub fn client(&self, role: Role, id: u64) -> Client<'_> {
         let tls = Tls::load(&self.certificate(role, id)).unwrap();
-        let pool = self.runtime.block_on(async { Pool::new(Endpoint::client(&tls).unwrap()) });
+        let pool = self.runtime.block_on(async { Pool::new(Endpoint::client(&Network::Udp, &tls).unwrap()) });
         Client { group: self, pool }
     }
 }

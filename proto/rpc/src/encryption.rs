@@ -195,9 +195,11 @@ impl NewKey {
     }
 }
 
-/// Where the node keeps its data: the directory itself, or its encrypted part.
-pub fn contents(home: &Home) -> PathBuf {
-    if home.is_encrypted { home.path().join(CONTENTS) } else { home.path().to_owned() }
+impl Home {
+    /// Where the node keeps its data: the directory itself, or its encrypted part.
+    pub fn contents(&self) -> PathBuf {
+        if self.is_encrypted { self.path().join(CONTENTS) } else { self.path().to_owned() }
+    }
 }
 
 pub fn is_encrypted(dir: &Path) -> Result<bool, HomeError> {

@@ -87,27 +87,27 @@ impl Incoming {
 }
 
 impl Endpoint {
-    /// An endpoint that only dials, over UDP. Must be called within a tokio runtime, as `server`.
-    pub fn client(tls: &Tls) -> Result<Endpoint, RpcError> {
-        Endpoint::client_on(&Network::Udp, tls)
+    /// An endpoint that only dials. Every endpoint must be created within a tokio runtime.
+    pub fn client(network: &Network, tls: &Tls) -> Result<Endpoint, RpcError> {
+        Endpoint::server(network, tls, ANY_PORT, &[])
     }
 
-    /// An endpoint that accepts the given planes at the UDP address `addr`, and can dial too.
-    pub fn server(tls: &Tls, addr: SocketAddr, planes: &[Plane]) -> Result<Endpoint, RpcError> {
-        Endpoint::server_on(&Network::Udp, tls, addr, planes)
-    }
-
-    /// As `client`, on this network.
-    pub fn client_on(network: &Network, tls: &Tls) -> Result<Endpoint, RpcError> {
-        Endpoint::server_on(network, tls, ANY_PORT, &[])
-    }
-
-    /// As `server`, on this network.
-    pub fn server_on(network: &Network, tls: &Tls, addr: SocketAddr, planes: &[Plane]) -> Result<Endpoint, RpcError> {
+    /// An endpoint that accepts the given planes at `addr`, and can dial too.
+    pub fn server(network: &Network, tls: &Tls, addr: SocketAddr, planes: &[Plane]) -> Result<Endpoint, RpcError> {
         Endpoint::with_sockets(network, tls, addr, planes, 1)
     }
 
-    /// As `server_on`, with several sockets if the network is the real one.
+    /// As `client`, with as many sockets for file data as this machine can use.
+    pub fn data_client(network: &Network, tls: &Tls) -> Result<Endpoint, RpcError> {
+        Endpoint::with_sockets(network, tls, ANY_PORT, &[], parallelism())
+    }
+
+    /// As `data_client`, for a datanode that listens at `addr`.
+    pub fn data_server(network: &Network, tls: &Tls, addr: SocketAddr) -> Result<Endpoint, RpcError> {
+        Endpoint::with_sockets(network, tls, addr, &[Plane::Data], parallelism())
+    }
+
+    /// As `server`, with several sockets if the network is the real one.
     pub(crate) fn with_sockets(
         network: &Network,
         tls: &Tls,
@@ -223,16 +223,6 @@ impl Endpoint {
             Inner::Memory(endpoint) => endpoint.close(),
         }
     }
-}
-
-/// As [`Endpoint::client_on`], with as many sockets for file data as this machine can use.
-pub fn data_client(network: &Network, tls: &Tls) -> Result<Endpoint, RpcError> {
-    Endpoint::with_sockets(network, tls, ANY_PORT, &[], parallelism())
-}
-
-/// As [`data_client`], for a datanode that listens at `addr`.
-pub fn data_server(network: &Network, tls: &Tls, addr: SocketAddr) -> Result<Endpoint, RpcError> {
-    Endpoint::with_sockets(network, tls, addr, &[Plane::Data], parallelism())
 }
 
 /// An authenticated connection for one plane. Clones share it.

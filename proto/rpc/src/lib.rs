@@ -35,7 +35,7 @@ mod outage;
 pub mod parallelism;
 pub mod pinned;
 pub mod pki;
-pub mod pool;
+mod pool;
 pub mod probe;
 pub mod quantity;
 mod quic;

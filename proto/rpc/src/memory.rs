@@ -16,6 +16,6 @@ mod stream;
 mod tests;
 
 pub(crate) use endpoint::{Endpoint, Incoming};
-pub use fabric::{DeletionGuard, Fabric, Host, Simulated, admit_only_replies, data_handshakes, limit_rate, messages};
+pub use fabric::{DeletionGuard, Fabric, Host, Simulated};
 pub(crate) use line::Connection;
 pub(crate) use stream::{RecvStream, SendStream};

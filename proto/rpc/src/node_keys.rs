@@ -33,9 +33,11 @@ pub fn certified_ms(cert_pem: &str) -> u64 {
     CertificateDer::from_pem_slice(cert_pem.as_bytes()).map_or(0, |cert| time_in(&cert))
 }
 
-/// Makes this process refuse other keys of nodes, also on connections that are already open.
-pub fn admit_only(tls: &Tls, keys: NodeKeys) {
-    *tls.trust.node_keys.write() = keys;
+impl Tls {
+    /// Makes this process refuse other keys of nodes, also on connections that are already open.
+    pub fn admit_only(&self, keys: NodeKeys) {
+        *self.trust.node_keys.write() = keys;
+    }
 }
 
 pub(crate) fn refusal(node: NodeId) -> String {

@@ -111,7 +111,7 @@ impl Pool {
         if let Some(connection) = slot.usable(&self.endpoint) {
             return Ok(connection);
         }
-        require_unrevoked(self, target)?;
+        self.require_unrevoked(target)?;
         let connection = self.add_extras(self.endpoint.connect_from(0, target).await?, target);
         let replaced = std::mem::replace(&mut *slot.kept.lock(), Kept::new(connection.clone()));
         // A revocation would no longer find the extra connections of a connection that has failed.
@@ -119,7 +119,7 @@ impl Pool {
             extras.close();
         }
         // A revocation during the handshake has found no connection to close.
-        require_unrevoked(self, target).inspect_err(|_| connection.close())?;
+        self.require_unrevoked(target).inspect_err(|_| connection.close())?;
         Ok(connection)
     }
 
@@ -138,54 +138,54 @@ impl Pool {
             slot.close();
         }
     }
-}
 
-/// Closes the connections that have had no user for `time`, because each costs both sides a keep-alive every second. Extra
-/// connections have a time of their own. Call it periodically.
-pub fn close_unused(pool: &Pool, time: Duration) {
-    let now = Instant::now();
-    for slot in pool.slots.lock().values() {
-        slot.kept.lock().close_unused(now, time);
-    }
-}
-
-/// Replaces a group's list of revoked nodes with this role. The pool closes its connections to them, and opens no new ones.
-pub fn set_revoked(pool: &Pool, group: GroupId, role: Role, nodes: &BTreeSet<NodeId>) {
-    let has_changed = pool.revoked.send_if_modified(|revoked| {
-        let known = revoked.0.entry((group, role)).or_default();
-        let differs = *known != *nodes;
-        if differs {
-            known.clone_from(nodes);
-        }
-        differs
-    });
-    if !has_changed {
-        return;
-    }
-    for (target, slot) in pool.slots.lock().iter() {
-        if target.role == role && nodes.contains(&target.node) {
-            slot.close();
+    /// Closes the connections that have had no user for `time`, because each costs both sides a keep-alive every second. Extra
+    /// connections have a time of their own. Call it periodically.
+    pub fn close_unused(&self, time: Duration) {
+        let now = Instant::now();
+        for slot in self.slots.lock().values() {
+            slot.kept.lock().close_unused(now, time);
         }
     }
-}
 
-/// Fails as an unreachable node does, so that the caller tries another.
-pub fn require_unrevoked(pool: &Pool, target: &Target) -> Result<(), RpcError> {
-    if pool.revoked.borrow().contains(target.role, target.node) {
-        // A starting client also lists the removed namenodes whose keys may still be valid.
-        let reason = match target.role {
-            Role::Namenode => "the namenode was removed from its group",
-            _ => "the node's key is revoked",
-        };
-        return Err(RpcError::Unreachable { addr: target.addr, reason: reason.to_owned() });
+    /// Replaces a group's list of revoked nodes with this role. The pool closes its connections to them, and opens no new ones.
+    pub fn set_revoked(&self, group: GroupId, role: Role, nodes: &BTreeSet<NodeId>) {
+        let has_changed = self.revoked.send_if_modified(|revoked| {
+            let known = revoked.0.entry((group, role)).or_default();
+            let differs = *known != *nodes;
+            if differs {
+                known.clone_from(nodes);
+            }
+            differs
+        });
+        if !has_changed {
+            return;
+        }
+        for (target, slot) in self.slots.lock().iter() {
+            if target.role == role && nodes.contains(&target.node) {
+                slot.close();
+            }
+        }
     }
-    Ok(())
-}
 
-/// Completes when the node is revoked, or when the last clone of the pool is dropped.
-pub fn until_revoked(pool: &Pool, role: Role, node: NodeId) -> impl Future<Output = ()> + Send + use<> {
-    let mut revoked = pool.revoked.subscribe();
-    async move {
-        let _ = revoked.wait_for(|revoked| revoked.contains(role, node)).await;
+    /// Fails as an unreachable node does, so that the caller tries another.
+    pub fn require_unrevoked(&self, target: &Target) -> Result<(), RpcError> {
+        if self.revoked.borrow().contains(target.role, target.node) {
+            // A starting client also lists the removed namenodes whose keys may still be valid.
+            let reason = match target.role {
+                Role::Namenode => "the namenode was removed from its group",
+                _ => "the node's key is revoked",
+            };
+            return Err(RpcError::Unreachable { addr: target.addr, reason: reason.to_owned() });
+        }
+        Ok(())
+    }
+
+    /// Completes when the node is revoked, or when the last clone of the pool is dropped.
+    pub fn until_revoked(&self, role: Role, node: NodeId) -> impl Future<Output = ()> + Send + use<> {
+        let mut revoked = self.revoked.subscribe();
+        async move {
+            let _ = revoked.wait_for(|revoked| revoked.contains(role, node)).await;
+        }
     }
 }

@@ -47,13 +47,6 @@ fn expiry_message(own: &Own) -> Option<String> {
     Some(refusals::expired_key(own.path.display(), &certificate::date(expired)).message)
 }
 
-/// The reason to give if the certificate has expired, and its file has no successor.
-pub fn expired(tls: &Tls) -> Option<String> {
-    expiry_message(&tls.own)?;
-    tls.own.for_handshake();
-    expiry_message(&tls.own)
-}
-
 impl Tls {
     pub fn load(files: &TlsFiles) -> Result<Tls, RpcError> {
         let read = |path: &PathBuf, e: rustls_pki_types::pem::Error| RpcError::Tls(format!("{}: {e}", path.display()));
@@ -169,6 +162,13 @@ impl Tls {
     /// A secret of this certificate's holder that survives a restart, for one named purpose.
     pub(crate) fn derive_secret(&self, purpose: &str) -> [u8; 32] {
         blake3::derive_key(purpose, self.key.secret_der())
+    }
+
+    /// The reason to give if the certificate has expired, and its file has no successor.
+    pub fn expired(&self) -> Option<String> {
+        expiry_message(&self.own)?;
+        self.own.for_handshake();
+        expiry_message(&self.own)
     }
 }
 

@@ -10,9 +10,8 @@ use dfs_proto::msg::groups::GroupId;
 use dfs_proto::{ClusterId, ErrorKind, NodeId, Plane, Role, WireError};
 use dfs_rpc::duplicates::{Response, ask_at};
 use dfs_rpc::pki::Authority;
-use dfs_rpc::pool::{set_revoked, until_revoked};
 use dfs_rpc::{
-    Connection, Endpoint, Handler, Pool, RecvStream, RpcError, SendStream, Target, Tls, TlsFiles, call, serve,
+    Connection, Endpoint, Handler, Network, Pool, RecvStream, RpcError, SendStream, Target, Tls, TlsFiles, call, serve,
 };
 use tempfile::TempDir;
 use tokio::net::UdpSocket;
@@ -51,7 +50,7 @@ struct Server {
 }
 
 fn start(tls: &Tls, addr: &str) -> Server {
-    let endpoint = Endpoint::server(tls, addr.parse().unwrap(), &[Plane::Meta]).unwrap();
+    let endpoint = Endpoint::server(&Network::Udp, tls, addr.parse().unwrap(), &[Plane::Meta]).unwrap();
     let shutdown = CancellationToken::new();
     tokio::spawn(serve(endpoint.clone(), Arc::new(Doubler), shutdown.clone(), Duration::from_secs(1)));
     Server { addr: endpoint.local_addr().unwrap(), endpoint, shutdown }
@@ -66,7 +65,7 @@ async fn a_call_is_answered_and_the_server_knows_who_asked() {
     let dir = TempDir::new().unwrap();
     let authority = Authority::create(ClusterId([1; 16])).unwrap();
     let server = start(&tls(&dir, &authority, Role::Namenode, 1), "127.0.0.1:0");
-    let pool = Pool::new(Endpoint::client(&tls(&dir, &authority, Role::Client, 7)).unwrap());
+    let pool = Pool::new(Endpoint::client(&Network::Udp, &tls(&dir, &authority, Role::Client, 7)).unwrap());
     let connection = pool.get(&namenode(server.addr, 1)).await.unwrap();
     assert_eq!(call::<_, (u64, NodeId)>(&connection, &21u64.wrapping_mul(2), DEADLINE).await.unwrap(), (84, NodeId(7)));
     let refused = call::<_, (u64, NodeId)>(&connection, &3u64, DEADLINE).await.unwrap_err();
@@ -78,21 +77,21 @@ async fn a_pool_has_no_connection_to_a_node_while_a_group_lists_it_as_revoked() 
     let dir = TempDir::new().unwrap();
     let authority = Authority::create(ClusterId([1; 16])).unwrap();
     let server = start(&tls(&dir, &authority, Role::Namenode, 1), "127.0.0.1:0");
-    let pool = Pool::new(Endpoint::client(&tls(&dir, &authority, Role::Client, 7)).unwrap());
+    let pool = Pool::new(Endpoint::client(&Network::Udp, &tls(&dir, &authority, Role::Client, 7)).unwrap());
     let (target, first, second) = (namenode(server.addr, 1), GroupId::default(), GroupId::new(1).unwrap());
     let (open, listed) = (pool.get(&target).await.unwrap(), BTreeSet::from([target.node]));
-    let revoked = until_revoked(&pool, Role::Namenode, target.node);
-    set_revoked(&pool, first, Role::Datanode, &listed);
+    let revoked = pool.until_revoked(Role::Namenode, target.node);
+    pool.set_revoked(first, Role::Datanode, &listed);
     assert!(!open.is_closed());
 
-    set_revoked(&pool, first, Role::Namenode, &listed);
-    set_revoked(&pool, second, Role::Namenode, &BTreeSet::new());
+    pool.set_revoked(first, Role::Namenode, &listed);
+    pool.set_revoked(second, Role::Namenode, &BTreeSet::new());
     assert!(open.is_closed());
     tokio::time::timeout(DEADLINE, revoked).await.unwrap();
     let refusal = pool.get(&target).await.unwrap_err();
     assert!(refusal.kind() == ErrorKind::Unavailable && refusal.to_string().contains("revoked"), "{refusal}");
 
-    set_revoked(&pool, first, Role::Namenode, &BTreeSet::new());
+    pool.set_revoked(first, Role::Namenode, &BTreeSet::new());
     let connection = pool.get(&target).await.unwrap();
     assert_eq!(call::<_, (u64, NodeId)>(&connection, &2u64, DEADLINE).await.unwrap().0, 4);
 }
@@ -102,7 +101,7 @@ async fn the_check_for_duplicates_hears_a_node_of_the_previous_release() {
     let dir = TempDir::new().unwrap();
     let authority = Authority::create(ClusterId([1; 16])).unwrap();
     let server = start(&tls(&dir, &authority, Role::Namenode, 1).posing_as_previous_release(), "127.0.0.1:0");
-    let client = Endpoint::client(&tls(&dir, &authority, Role::Client, 7)).unwrap();
+    let client = Endpoint::client(&Network::Udp, &tls(&dir, &authority, Role::Client, 7)).unwrap();
     // On a busy machine, a handshake can take longer than the check waits.
     let mut response = Response::Silent;
     for _ in 0..10 {
@@ -119,7 +118,7 @@ async fn a_node_of_this_machine_without_a_door_is_reached_all_the_same() {
     let dir = TempDir::new().unwrap();
     let authority = Authority::create(ClusterId([1; 16])).unwrap();
     let server = start(&tls(&dir, &authority, Role::Namenode, 1), "127.0.0.1:0");
-    let client = Endpoint::client(&tls(&dir, &authority, Role::Client, 7)).unwrap();
+    let client = Endpoint::client(&Network::Udp, &tls(&dir, &authority, Role::Client, 7)).unwrap();
     let connection = client.connect(&namenode(server.addr, 1)).await.unwrap();
     assert!(connection.is_local());
     for number in [21u64, 22] {
@@ -135,7 +134,7 @@ async fn a_node_that_is_not_the_one_meant_is_not_connected_to() {
     let dir = TempDir::new().unwrap();
     let authority = Authority::create(ClusterId([1; 16])).unwrap();
     let server = start(&tls(&dir, &authority, Role::Namenode, 1), "127.0.0.1:0");
-    let client = Endpoint::client(&tls(&dir, &authority, Role::Client, 7)).unwrap();
+    let client = Endpoint::client(&Network::Udp, &tls(&dir, &authority, Role::Client, 7)).unwrap();
     let error = client.connect(&namenode(server.addr, 2)).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
 }
@@ -156,7 +155,7 @@ async fn a_client_of_another_authority_gets_no_answer() {
         key: elsewhere.path().join("admin7.key"),
     };
     drop(foreign);
-    let client = Endpoint::client(&Tls::load(&files).unwrap()).unwrap();
+    let client = Endpoint::client(&Network::Udp, &Tls::load(&files).unwrap()).unwrap();
     let answer = match client.connect(&namenode(server.addr, 1)).await {
         // With TLS 1.3 the client's side may finish before the server has refused its certificate.
         Ok(connection) => call::<_, (u64, NodeId)>(&connection, &2u64, DEADLINE).await,
@@ -170,7 +169,7 @@ async fn oversized_and_garbled_messages_are_refused_and_the_connection_lives_on(
     let dir = TempDir::new().unwrap();
     let authority = Authority::create(ClusterId([1; 16])).unwrap();
     let server = start(&tls(&dir, &authority, Role::Namenode, 1), "127.0.0.1:0");
-    let client = Endpoint::client(&tls(&dir, &authority, Role::Client, 7)).unwrap();
+    let client = Endpoint::client(&Network::Udp, &tls(&dir, &authority, Role::Client, 7)).unwrap();
     let connection = client.connect(&namenode(server.addr, 1)).await.unwrap();
     for hostile in [&u32::MAX.to_le_bytes()[..], &[3, 0, 0, 0, 1, 2, 3]] {
         let (mut send, mut recv) = connection.open().await.unwrap();
@@ -192,7 +191,7 @@ async fn garbage_datagrams_do_not_disturb_the_server() {
         let garbage: Vec<u8> = (0..(seed * 7) % 1400 + 1).map(|i| (i * seed * 31 + seed) as u8).collect();
         socket.send_to(&garbage, server.addr).unwrap();
     }
-    let client = Endpoint::client(&tls(&dir, &authority, Role::Client, 7)).unwrap();
+    let client = Endpoint::client(&Network::Udp, &tls(&dir, &authority, Role::Client, 7)).unwrap();
     let connection = client.connect(&namenode(server.addr, 1)).await.unwrap();
     assert_eq!(call::<_, (u64, NodeId)>(&connection, &2u64, DEADLINE).await.unwrap().0, 4);
 }
@@ -203,7 +202,7 @@ async fn after_a_restart_the_pool_dials_anew() {
     let authority = Authority::create(ClusterId([1; 16])).unwrap();
     let server_tls = tls(&dir, &authority, Role::Namenode, 1);
     let first = start(&server_tls, "127.0.0.1:0");
-    let pool = Pool::new(Endpoint::client(&tls(&dir, &authority, Role::Client, 7)).unwrap());
+    let pool = Pool::new(Endpoint::client(&Network::Udp, &tls(&dir, &authority, Role::Client, 7)).unwrap());
     let target = namenode(first.addr, 1);
     let connection = pool.get(&target).await.unwrap();
     assert_eq!(call::<_, (u64, NodeId)>(&connection, &2u64, DEADLINE).await.unwrap().0, 4);
@@ -215,7 +214,7 @@ async fn after_a_restart_the_pool_dials_anew() {
     // The port is free once the old endpoint's driver has ended.
     let second = tokio::time::timeout(DEADLINE, async {
         loop {
-            match Endpoint::server(&server_tls, addr.parse().unwrap(), &[Plane::Meta]) {
+            match Endpoint::server(&Network::Udp, &server_tls, addr.parse().unwrap(), &[Plane::Meta]) {
                 Ok(endpoint) => break endpoint,
                 Err(_) => tokio::task::yield_now().await,
             }
@@ -237,7 +236,7 @@ async fn clients_and_nodes_reach_both_address_families() {
     let authority = Authority::create(ClusterId([1; 16])).unwrap();
     let v4 = start(&tls(&dir, &authority, Role::Namenode, 1), "127.0.0.1:0");
     let v6 = start(&tls(&dir, &authority, Role::Namenode, 2), "[::1]:0");
-    let client = Endpoint::client(&tls(&dir, &authority, Role::Client, 7)).unwrap();
+    let client = Endpoint::client(&Network::Udp, &tls(&dir, &authority, Role::Client, 7)).unwrap();
     let mapped = format!("[::ffff:127.0.0.1]:{}", v4.addr.port()).parse().unwrap();
     for from in [&client, &v4.endpoint, &v6.endpoint] {
         for target in [namenode(v4.addr, 1), namenode(v6.addr, 2), namenode(mapped, 1)] {
@@ -258,7 +257,7 @@ async fn a_node_that_was_killed_and_restarted_resets_its_old_connections() {
         let _runtime = runtime.enter();
         start(&server_tls, "127.0.0.1:0")
     };
-    let client = Endpoint::client(&tls(&dir, &authority, Role::Client, 7)).unwrap();
+    let client = Endpoint::client(&Network::Udp, &tls(&dir, &authority, Role::Client, 7)).unwrap();
     let addr = first.addr;
     let connection = client.connect(&namenode(addr, 1)).await.unwrap();
     assert_eq!(call::<_, (u64, NodeId)>(&connection, &2u64, DEADLINE).await.unwrap().0, 4);
@@ -277,7 +276,7 @@ async fn strangers_who_only_begin_handshakes_have_to_show_that_they_hear() {
     let dir = TempDir::new().unwrap();
     let authority = Authority::create(ClusterId([1; 16])).unwrap();
     let server = start(&tls(&dir, &authority, Role::Namenode, 1), "127.0.0.1:0");
-    let client = Endpoint::client(&tls(&dir, &authority, Role::Client, 7)).unwrap();
+    let client = Endpoint::client(&Network::Udp, &tls(&dir, &authority, Role::Client, 7)).unwrap();
 
     // What dialling begins with arrives at a socket that never answers, and goes on to the server from there.
     let stranger = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
@@ -343,11 +342,11 @@ async fn a_handler_chooses_the_runtime_for_each_peer() {
     let mut other = tokio::runtime::Builder::new_multi_thread();
     let other = other.worker_threads(1).thread_name("other").enable_all().build().unwrap();
     let own = tls(&dir, &authority, Role::Namenode, 1);
-    let endpoint = Endpoint::server(&own, "127.0.0.1:0".parse().unwrap(), &[Plane::Meta]).unwrap();
+    let endpoint = Endpoint::server(&Network::Udp, &own, "127.0.0.1:0".parse().unwrap(), &[Plane::Meta]).unwrap();
     let target = namenode(endpoint.local_addr().unwrap(), 1);
     tokio::spawn(serve(endpoint, Arc::new(Separating(other.handle().clone())), CancellationToken::new(), DEADLINE));
     for role in [Role::Client, Role::Datanode] {
-        let peer = Endpoint::client(&tls(&dir, &authority, role, 7)).unwrap();
+        let peer = Endpoint::client(&Network::Udp, &tls(&dir, &authority, role, 7)).unwrap();
         let connection = peer.connect(&target).await.unwrap();
         for number in 0..3u64 {
             assert_eq!(call::<_, bool>(&connection, &number, DEADLINE).await.unwrap(), role == Role::Datanode);
@@ -378,7 +377,7 @@ async fn a_connection_survives_a_changed_nat_mapping() {
     let dir = TempDir::new().unwrap();
     let authority = Authority::create(ClusterId([1; 16])).unwrap();
     let server = start(&tls(&dir, &authority, Role::Namenode, 1), "127.0.0.1:0");
-    let client = Endpoint::client(&tls(&dir, &authority, Role::Client, 7)).unwrap();
+    let client = Endpoint::client(&Network::Udp, &tls(&dir, &authority, Role::Client, 7)).unwrap();
     let inside = Arc::new(UdpSocket::bind("127.0.0.1:0").await.unwrap());
     let mut mapping = tokio::spawn(translate(inside.clone(), server.addr));
     let connection = client.connect(&namenode(inside.local_addr().unwrap(), 1)).await.unwrap();

@@ -10,7 +10,7 @@ use dfs_cli::role;
 use dfs_client::ClusterConfig;
 use dfs_proto::Role;
 use dfs_rpc::node_keys::certified_ms;
-use dfs_rpc::pki::joining::{certified_key, certify_again};
+use dfs_rpc::pki::joining::certified_key;
 use dfs_rpc::pki::{self, Authority};
 
 use super::messages::{Files, Offered, Place, Restore};
@@ -118,7 +118,7 @@ impl Holder {
         }
         let old = pki::describe(&files.certificate).unwrap_or(self.stored.certificate);
         let cutoff_ms = certified_ms(&files.certificate).saturating_add(1).max(restore.map_or(0, |it| it.cutoff_ms));
-        files.certificate = certify_again(authority, &old, key, cutoff_ms)?;
+        files.certificate = authority.certify_again(&old, key, cutoff_ms)?;
         pki::replace_certificate(path, &files.certificate)?;
         if !self.has_joined() {
             let unused = path.with_extension("key");

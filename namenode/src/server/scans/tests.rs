@@ -107,7 +107,7 @@ impl Cluster {
         };
         let leader = tokio::spawn(crate::run::run(config, None, tokio::sync::oneshot::channel().0, stop.clone()));
         let tls = Tls::load(&certificate(Role::Namenode, 2)).unwrap();
-        let endpoint = Endpoint::server_on(&network, &tls, follower, &[Plane::Meta]).unwrap();
+        let endpoint = Endpoint::server(&network, &tls, follower, &[Plane::Meta]).unwrap();
         tokio::spawn(dfs_rpc::serve(endpoint, Arc::new(Follower), stop.clone(), Duration::ZERO));
 
         let namenodes = [(1, listen), (2, follower)];

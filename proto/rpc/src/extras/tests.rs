@@ -12,7 +12,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::pki::Authority;
-use crate::pool::{close_unused, set_revoked};
 use crate::{Handler, Network, Pool, RecvStream, SendStream, Tls, TlsFiles, serve};
 
 const SOCKETS: usize = 4;
@@ -149,7 +148,7 @@ async fn idle_extra_connections_close_and_one_with_a_stream_keeps_the_first_open
     extras.turns.store(1, Ordering::Relaxed);
     let stream = rig.first().await.open_spread().await.unwrap();
     let close_idle = |first_unused: Duration| {
-        close_unused(&rig.pool, first_unused);
+        rig.pool.close_unused(first_unused);
         extras.close_unused(Instant::now() + UNUSED);
     };
     close_idle(Duration::ZERO);
@@ -182,7 +181,7 @@ async fn revocation_and_shutdown_close_the_extra_connections() {
     rig.connect_all().await;
     // It keeps the connections from ending with their last user.
     let _first = rig.first().await;
-    set_revoked(&rig.pool, GroupId::default(), Role::Datanode, &BTreeSet::from([rig.target.node]));
+    rig.pool.set_revoked(GroupId::default(), Role::Datanode, &BTreeSet::from([rig.target.node]));
     rig.until_open(0).await;
 
     let rig = Rig::start(usize::MAX);

@@ -63,32 +63,6 @@ struct Interface {
     busy_until: [Instant; 2],
 }
 
-/// Limits what a machine sends, and what it receives, to this rate.
-pub fn limit_rate(fabric: &Fabric, machine: IpAddr, bits_per_s: f64) {
-    fabric.0.state.lock().interfaces.insert(machine, Interface { bits_per_s, busy_until: [Instant::now(); 2] });
-}
-
-/// How many messages two machines have sent to each other.
-pub fn messages(fabric: &Fabric, a: IpAddr, b: IpAddr) -> u64 {
-    fabric.0.state.lock().messages.get(&(a.min(b), a.max(b))).copied().unwrap_or(0)
-}
-
-/// How many connections a machine has tried to open to datanodes.
-pub fn data_handshakes(fabric: &Fabric, machine: IpAddr) -> u64 {
-    fabric.0.state.lock().data_handshakes.get(&machine).copied().unwrap_or(0)
-}
-
-/// Gives a machine a firewall, until `mend_all`. A port then accepts connections only from the addresses that it has dialled,
-/// and from the `exempt` machines.
-pub fn admit_only_replies(fabric: &Fabric, machine: IpAddr, exempt: &[IpAddr]) {
-    fabric
-        .0
-        .state
-        .lock()
-        .firewalls
-        .insert(machine, Firewall { exempt: [exempt, &[machine]].concat(), dialled: HashSet::new() });
-}
-
 /// A check that keeps one metadata group from deleting another's chunks. The switches are part of the simulated network,
 /// so that no node on a real network can run without a guard.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -284,6 +258,31 @@ impl Fabric {
         let mut state = self.0.state.lock();
         state.last_port = state.last_port.checked_add(1).unwrap_or(40_001);
         state.last_port
+    }
+
+    /// Limits what a machine sends, and what it receives, to this rate.
+    pub fn limit_rate(&self, machine: IpAddr, bits_per_s: f64) {
+        self.0.state.lock().interfaces.insert(machine, Interface { bits_per_s, busy_until: [Instant::now(); 2] });
+    }
+
+    /// How many messages two machines have sent to each other.
+    pub fn messages(&self, a: IpAddr, b: IpAddr) -> u64 {
+        self.0.state.lock().messages.get(&(a.min(b), a.max(b))).copied().unwrap_or(0)
+    }
+
+    /// How many connections a machine has tried to open to datanodes.
+    pub fn data_handshakes(&self, machine: IpAddr) -> u64 {
+        self.0.state.lock().data_handshakes.get(&machine).copied().unwrap_or(0)
+    }
+
+    /// Gives a machine a firewall, until `mend_all`. A port then accepts connections only from the addresses that it has dialled,
+    /// and from the `exempt` machines.
+    pub fn admit_only_replies(&self, machine: IpAddr, exempt: &[IpAddr]) {
+        self.0
+            .state
+            .lock()
+            .firewalls
+            .insert(machine, Firewall { exempt: [exempt, &[machine]].concat(), dialled: HashSet::new() });
     }
 }
 

@@ -48,8 +48,8 @@ impl Net {
         let fabric = Fabric::new(1);
         let addr = SocketAddr::new(NAMENODE, PORT);
         let server_tls = tls(&dir, &authority, Role::Namenode, 1);
-        let server = Endpoint::server_on(&fabric.host(NAMENODE), &server_tls, addr, &[Plane::Meta]).unwrap();
-        let client = Endpoint::client_on(&fabric.host(CLIENT), &tls(&dir, &authority, Role::Client, 7)).unwrap();
+        let server = Endpoint::server(&fabric.host(NAMENODE), &server_tls, addr, &[Plane::Meta]).unwrap();
+        let client = Endpoint::client(&fabric.host(CLIENT), &tls(&dir, &authority, Role::Client, 7)).unwrap();
         Net { dir, authority, fabric, server, client }
     }
 
@@ -194,10 +194,10 @@ async fn the_wrong_node_plane_or_authority_is_refused() {
     std::fs::copy(net.dir.path().join("ca.pem"), elsewhere.path().join("ca.pem")).unwrap();
     let file = |name: &str| elsewhere.path().join(name);
     let files = TlsFiles { ca: file("ca.pem"), cert: file("admin7.pem"), key: file("admin7.key") };
-    let stranger = Endpoint::client_on(&net.fabric.host(CLIENT), &Tls::load(&files).unwrap()).unwrap();
+    let stranger = Endpoint::client(&net.fabric.host(CLIENT), &Tls::load(&files).unwrap()).unwrap();
     assert!(stranger.connect(&target()).await.is_err());
     // And the namenode is not the one that somebody of another authority means.
-    let other = Endpoint::client_on(&net.fabric.host(CLIENT), &tls(&elsewhere, &theirs, Role::Client, 7)).unwrap();
+    let other = Endpoint::client(&net.fabric.host(CLIENT), &tls(&elsewhere, &theirs, Role::Client, 7)).unwrap();
     assert!(other.connect(&target()).await.is_err());
     assert!(net.client.connect(&target()).await.is_ok());
 }
@@ -279,7 +279,7 @@ async fn a_pool_closes_a_connection_only_when_it_has_had_no_user_for_a_while() {
     let (dialled, namenode) = tokio::join!(pool.get(&target), accept);
     let is_closed_after = async |seconds: u32| {
         for _ in 0..seconds {
-            crate::pool::close_unused(&pool, Duration::from_secs(5));
+            pool.close_unused(Duration::from_secs(5));
             sleep(Duration::from_secs(1)).await;
         }
         namenode.is_closed()
@@ -301,9 +301,9 @@ async fn an_address_is_taken_once() {
     let net = Net::new();
     let addr = SocketAddr::new(NAMENODE, PORT);
     let own = tls(&net.dir, &net.authority, Role::Namenode, 2);
-    let bind = || Endpoint::server_on(&net.fabric.host(NAMENODE), &own, addr, &[Plane::Meta]);
+    let bind = || Endpoint::server(&net.fabric.host(NAMENODE), &own, addr, &[Plane::Meta]);
     assert!(bind().is_err());
-    assert!(Endpoint::server_on(&net.fabric.host(CLIENT), &own, addr, &[Plane::Meta]).is_err());
+    assert!(Endpoint::server(&net.fabric.host(CLIENT), &own, addr, &[Plane::Meta]).is_err());
     net.server.close().await;
     bind().unwrap();
 }

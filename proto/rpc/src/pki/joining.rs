@@ -26,18 +26,20 @@ pub fn certified_key(cert_pem: &str) -> Option<Vec<u8>> {
     Some(roots::parse(&cert)?.public_key().raw.to_vec())
 }
 
-/// The first certificate of a holder.
-pub fn certify(authority: &Authority, role: Role, id: NodeId, key: &[u8]) -> Result<String, PkiError> {
-    authority.sign(role, id, &SubjectPublicKeyInfo::from_der(key)?, authority.end(), node_keys::now_ms())
-}
+impl Authority {
+    /// The first certificate of a holder.
+    pub fn certify(&self, role: Role, id: NodeId, key: &[u8]) -> Result<String, PkiError> {
+        self.sign(role, id, &SubjectPublicKeyInfo::from_der(key)?, self.end(), node_keys::now_ms())
+    }
 
-/// A certificate for a holder's new key. It lasts at least as long as the old one, because the cluster would otherwise
-/// keep offering the holder a renewal of the old key. Its time of certification is at least `cutoff_ms`.
-pub fn certify_again(authority: &Authority, old: &Described, key: &[u8], cutoff_ms: u64) -> Result<String, PkiError> {
-    let old_end = old.expires.map(|end| Duration::from_secs(end.secs.max(0) as u64));
-    let end = authority.end().map(|end| end.max(old_end.unwrap_or_default()));
-    let certified_ms = node_keys::now_ms().max(cutoff_ms);
-    authority.sign(old.identity.role, old.identity.id, &SubjectPublicKeyInfo::from_der(key)?, end, certified_ms)
+    /// A certificate for a holder's new key. It lasts at least as long as the old one, because the cluster would otherwise
+    /// keep offering the holder a renewal of the old key. Its time of certification is at least `cutoff_ms`.
+    pub fn certify_again(&self, old: &Described, key: &[u8], cutoff_ms: u64) -> Result<String, PkiError> {
+        let old_end = old.expires.map(|end| Duration::from_secs(end.secs.max(0) as u64));
+        let end = self.end().map(|end| end.max(old_end.unwrap_or_default()));
+        let certified_ms = node_keys::now_ms().max(cutoff_ms);
+        self.sign(old.identity.role, old.identity.id, &SubjectPublicKeyInfo::from_der(key)?, end, certified_ms)
+    }
 }
 
 /// A new key with a server's certificate for `name`. It has no dfs identity, so no node accepts it.

@@ -102,10 +102,12 @@ impl Rotation {
     }
 }
 
-/// As [`Authority::renew`], but the new certificate expires when the old one does.
-pub fn reissue(authority: &Authority, cert_pem: &str) -> Result<Option<String>, PkiError> {
-    let end = validity(cert_pem).and_then(|old| old.expires);
-    authority.sign_again(cert_pem, end.map(|end| Duration::from_secs(end.secs.max(0) as u64)))
+impl Authority {
+    /// As [`Authority::renew`], but the new certificate expires when the old one does.
+    pub fn reissue(&self, cert_pem: &str) -> Result<Option<String>, PkiError> {
+        let end = validity(cert_pem).and_then(|old| old.expires);
+        self.sign_again(cert_pem, end.map(|end| Duration::from_secs(end.secs.max(0) as u64)))
+    }
 }
 
 /// Reads a certificate without verifying it.

@@ -14,7 +14,7 @@ use dfs_client::{ClusterConfig, Dfs, NodeAddr, Options};
 use dfs_console::{HealthInput, HealthRules, Reason, RefusedKeys};
 use dfs_proto::msg::console::{ConsoleReply, ConsoleRequest};
 use dfs_proto::{ErrorKind, NodeId, Plane, Role};
-use dfs_rpc::{Endpoint, RpcError, Target, Tls};
+use dfs_rpc::{Endpoint, Network, RpcError, Target, Tls};
 use serde_json::json;
 
 use crate::local::{namenodes, scaffold};
@@ -48,7 +48,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         };
         candidates.retain(|node| node.id == chosen);
     }
-    let endpoint = Endpoint::client(&tls).map_err(dfs_client::Error::from)?;
+    let endpoint = Endpoint::client(&Network::Udp, &tls).map_err(dfs_client::Error::from)?;
     // A console on loopback is reachable only from its own machine.
     candidates.sort_by_key(|node| !endpoint.is_own(node.addr.ip()));
     let mut errors = Vec::new();

@@ -12,7 +12,7 @@ use dfs_proto::limits::{CHUNK_MAX, DIGEST_SHARDS, SHARD_PAGE_MAX};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::msg::node::{Heartbeat, NodeReply, NodeRequest, Order, Outcome, ReplicaReport, VolumeStatus};
 use dfs_proto::{ChunkId, Epoch, Timestamp};
-use dfs_rpc::{Connection, Endpoint, Target, Tls, call};
+use dfs_rpc::{Connection, Endpoint, Network, Target, Tls, call};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -70,7 +70,7 @@ pub struct Datanode {
 
 impl Datanode {
     pub fn new(world: Arc<World>, tls: &Tls, rack: String) -> Result<Datanode> {
-        let endpoint = Endpoint::server(tls, (Ipv4Addr::LOCALHOST, 0).into(), &[])?;
+        let endpoint = Endpoint::server(&Network::Udp, tls, (Ipv4Addr::LOCALHOST, 0).into(), &[])?;
         Ok(Datanode {
             world,
             addr: endpoint.local_addr()?,

@@ -15,7 +15,7 @@ use dfs_proto::release::Release;
 use dfs_proto::settings::Setting;
 use dfs_proto::version::{PREVIOUS_STATE_VERSION, STATE_VERSION};
 use dfs_proto::{Caller, ErrorKind, Plane, RequestId, Role};
-use dfs_rpc::{Endpoint, RpcError, Target, Tls};
+use dfs_rpc::{Endpoint, Network, RpcError, Target, Tls};
 use dfs_s3::direct::Bucket;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
@@ -29,7 +29,7 @@ fn ask_as_previous<C: Call>(cluster: &Cluster, request: &C) -> Result<C::Reply, 
     let target = Target { plane: Plane::Meta, role: Role::Namenode, node: node.id, addr: node.addr };
     Runtime::new().unwrap().block_on(async {
         let tls = Tls::load(&config.tls).unwrap().posing_as_previous_release();
-        let connection = Endpoint::client(&tls)?.connect(&target).await?;
+        let connection = Endpoint::client(&Network::Udp, &tls)?.connect(&target).await?;
         assert_eq!(connection.release(), Release::Previous);
         dfs_rpc::call_namenode(&connection, request, Duration::from_secs(30)).await
     })

@@ -7,7 +7,6 @@ use anyhow::{Result, ensure};
 use bytes::Bytes;
 use dfs_client::{Caller, InodeId, OpenMode, Options, SetAttr};
 use dfs_cluster::Dice;
-use dfs_rpc::memory::limit_rate;
 use dfs_rpc::virtual_time::Cost;
 use tokio::time::{Instant, sleep};
 
@@ -183,7 +182,7 @@ fn a_stream_keeps_its_queue_short_beside_small_syncs_and_still_fills_the_link() 
         for number in 0..20 {
             append(number).await?;
         }
-        limit_rate(&bed.fabric, bed.clients[0].ip, link);
+        bed.fabric.limit_rate(bed.clients[0].ip, link);
         let (is_done, start) = (Cell::new(false), Instant::now());
         let streaming = async {
             for number in 0..PIECES {
@@ -233,7 +232,7 @@ async fn rates(datanodes: u64, replicas: u8, datanode_link: f64, round_trip_ms: 
     const PIECES: u64 = 512;
     let bed = Bed::start_on(Hardware { datanodes, disks: |_| &[], raft_slowdown: 1 }, 1).await?;
     for from in bed.machines() {
-        limit_rate(&bed.fabric, from, if bed.nodes.iter().any(|node| node.ip == from) { datanode_link } else { LINK });
+        bed.fabric.limit_rate(from, if bed.nodes.iter().any(|node| node.ip == from) { datanode_link } else { LINK });
         for to in bed.machines() {
             // Timers count whole milliseconds, so one direction has all of the delay.
             let delay = Duration::from_millis(if from < to { round_trip_ms } else { 0 });

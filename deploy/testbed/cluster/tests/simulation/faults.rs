@@ -100,7 +100,7 @@ pub async fn inflict(bed: &mut Bed, shape: Shape, hold: Duration, dice: &mut Dic
             // In the second half their heartbeats arrive again.
             sleep(hold / 2).await;
             bed.fabric.mend_all();
-            some.iter().for_each(|machine| dfs_rpc::memory::admit_only_replies(&bed.fabric, *machine, &[]));
+            some.iter().for_each(|machine| bed.fabric.admit_only_replies(*machine, &[]));
             sleep(hold / 2).await;
             return bed.fabric.mend_all();
         }

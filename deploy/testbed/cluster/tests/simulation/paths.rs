@@ -8,7 +8,6 @@ use dfs_client::api::reachability::problems;
 use dfs_client::{Caller, Dfs, InodeId};
 use dfs_proto::NodeId;
 use dfs_proto::msg::admin::{DatanodeStatus, Duty, DutyChange, Liveness};
-use dfs_rpc::memory::{admit_only_replies, data_handshakes};
 use tokio::time::{Instant, sleep};
 
 use crate::bed::{Bed, Hardware, ip};
@@ -52,7 +51,7 @@ fn a_datanode_that_joins_behind_a_firewall_is_never_live_in_any_group() {
     with_datanodes(3, async |bed| {
         let admins = [bed.observer.clone(), bed.add_group(1).await?];
         put(bed, "/file").await?;
-        admit_only_replies(&bed.fabric, ip(2, 4), &[]);
+        bed.fabric.admit_only_replies(ip(2, 4), &[]);
         bed.add_datanode()?;
         bed.observer.change_duty(NodeId(101), DutyChange::Decommission, false).await?;
         for _ in 0..2 {
@@ -80,7 +79,7 @@ fn replicas_behind_a_new_firewall_stop_counting() {
     with_datanodes(3, async |bed| {
         put(bed, "/file").await?;
         for number in [2, 3] {
-            admit_only_replies(&bed.fabric, ip(2, number), &[]);
+            bed.fabric.admit_only_replies(ip(2, number), &[]);
         }
         let maintenance = DutyChange::Maintenance { for_ms: 1000 };
         let is_needed = async || Ok(bed.observer.change_duty(NodeId(101), maintenance, true).await?.lost > 0);
@@ -97,7 +96,7 @@ fn a_replica_that_only_namenodes_can_reach_replaces_no_other() {
     with_datanodes(3, async |bed| {
         put(bed, "/file").await?;
         bed.observer.change_duty(NodeId(101), DutyChange::Decommission, false).await?;
-        admit_only_replies(&bed.fabric, ip(2, 4), &[1, 2, 3].map(|number| ip(1, number)));
+        bed.fabric.admit_only_replies(ip(2, 4), &[1, 2, 3].map(|number| ip(1, number)));
         bed.add_datanode()?;
         until("dn4 counts as dead", async || is(&bed.observer, 4, |it| it.liveness == Liveness::Dead).await).await?;
         for number in 1..=3 {
@@ -159,7 +158,7 @@ fn a_clients_report_is_shown_and_takes_no_datanode_out_of_service() {
 fn the_checks_of_one_node_do_not_grow_with_the_cluster() {
     for datanodes in [4, 16] {
         with_datanodes(datanodes, async |bed| {
-            let counts = || bed.nodes.iter().map(|node| data_handshakes(&bed.fabric, node.ip)).collect::<Vec<_>>();
+            let counts = || bed.nodes.iter().map(|node| bed.fabric.data_handshakes(node.ip)).collect::<Vec<_>>();
             let before = counts();
             sleep(MINUTE / 2).await;
             for ((node, before), after) in bed.nodes.iter().zip(before).zip(counts()) {

@@ -13,7 +13,6 @@ use dfs_client::api::check::Check;
 use dfs_namenode::backup::{self, Writer};
 use dfs_proto::version::STATE_VERSION;
 use dfs_proto::{Caller, InodeId};
-use dfs_rpc::memory::limit_rate;
 use tokio::time::{sleep, timeout};
 
 use crate::bed::Bed;
@@ -49,7 +48,7 @@ fn a_restarted_follower_installs_the_files_that_it_received_before() {
         let kept = || -> Vec<PathBuf> {
             fs::read_dir(dir.join("incoming/kept")).into_iter().flatten().flatten().map(|entry| entry.path()).collect()
         };
-        limit_rate(&bed.fabric, machine, 2e6);
+        bed.fabric.limit_rate(machine, 2e6);
         bed.start_node(follower);
         timeout(Duration::from_secs(60), async {
             while kept().len() < 3 {
@@ -62,7 +61,7 @@ fn a_restarted_follower_installs_the_files_that_it_received_before() {
         let received = kept().into_iter().map(fs::File::open).collect::<Result<Vec<_>, _>>()?;
         ensure!(received.len() >= 3, "the transfer was not interrupted");
 
-        limit_rate(&bed.fabric, machine, 1e9);
+        bed.fabric.limit_rate(machine, 1e9);
         bed.make_whole();
         bed.hand_over(follower).await?;
         ensure!(kept().is_empty());

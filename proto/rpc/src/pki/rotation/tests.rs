@@ -5,6 +5,7 @@ use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
 
 use super::*;
+use crate::Network;
 use crate::tls::updates::{apply, check_bundle, generations, reload};
 use crate::{Connection, Endpoint, Handler, Pool, RecvStream, SendStream, Target, Tls, TlsFiles, call, serve};
 
@@ -32,7 +33,7 @@ fn begin(rotation: &Rotation) -> RootBundle {
 }
 
 fn reissued(rotation: &Rotation, tls: &Tls) -> Option<String> {
-    reissue(&rotation.switch().unwrap(), &read_text(&tls.own.path).unwrap()).unwrap()
+    rotation.switch().unwrap().reissue(&read_text(&tls.own.path).unwrap()).unwrap()
 }
 
 #[tokio::test]
@@ -88,7 +89,7 @@ async fn retiring_an_authority_ends_its_connections_and_no_request_of_a_current_
     let (_dir, rotation) = found();
     let [server, current, lagging] = [1, 2, 3].map(|id| holder(&rotation, id).0);
     let start = |tls: &Tls| {
-        let endpoint = Endpoint::server(tls, ([127, 0, 0, 1], 0).into(), &[Plane::Meta]).unwrap();
+        let endpoint = Endpoint::server(&Network::Udp, tls, ([127, 0, 0, 1], 0).into(), &[Plane::Meta]).unwrap();
         tokio::spawn(serve(endpoint.clone(), Arc::new(Echo), CancellationToken::new(), Duration::ZERO));
         let (node, addr) = (tls.identity().id, endpoint.local_addr().unwrap());
         (Pool::new(endpoint), Target { plane: Plane::Meta, role: Role::Namenode, node, addr })

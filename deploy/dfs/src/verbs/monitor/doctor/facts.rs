@@ -19,7 +19,7 @@ use dfs_proto::msg::data::{DataRequest, Manage, ManageReply};
 use dfs_proto::msg::diagnose::{DiagnoseReply, DiagnoseRequest, Probe, Protection};
 use dfs_proto::refusals::Reason;
 use dfs_proto::{Caller, NodeId, Plane, Role};
-use dfs_rpc::{Connection, Endpoint, RpcError, Target, Tls, address, call, call_namenode, probe, since_1970};
+use dfs_rpc::{Connection, Endpoint, Network, RpcError, Target, Tls, address, call, call_namenode, probe, since_1970};
 use dfs_trees::mirror::{Kind, Record};
 use futures::{StreamExt, stream};
 use tokio::time::Instant;
@@ -147,7 +147,7 @@ async fn fuse() -> Fuse {
 pub async fn cluster(config: &ClusterConfig, cluster_file: &Path) -> Result<Cluster> {
     let dfs = Dfs::connect(config, Options::default()).await?;
     let tls = Tls::load(&config.tls).map_err(dfs_client::Error::from)?;
-    let endpoint = Endpoint::client(&tls).map_err(dfs_client::Error::from)?;
+    let endpoint = Endpoint::client(&Network::Udp, &tls).map_err(dfs_client::Error::from)?;
     let is_admin = tls.identity().role == Role::Admin;
     let namenode = |node, addr| Target { plane: Plane::Meta, role: Role::Namenode, node, addr };
     let datanode = |node, addr| Target { plane: Plane::Data, role: Role::Datanode, node, addr };

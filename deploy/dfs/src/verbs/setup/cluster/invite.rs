@@ -13,7 +13,6 @@ use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::keys::KeyInfo;
 use dfs_proto::{NodeId, PeerIdentity};
-use dfs_rpc::pki::joining::certify;
 use tokio::time::timeout;
 
 use super::keys::{self, Access};
@@ -202,7 +201,7 @@ impl Issuer for NewKey<'_> {
             return holder.grant(&authority, key, None);
         }
         let folder = machines::key_folder(self.layout, &self.info.name)?;
-        let certificate = self.certificate.get_or_insert(certify(&authority, self.info.role, id, key)?).clone();
+        let certificate = self.certificate.get_or_insert(authority.certify(self.info.role, id, key)?).clone();
         self.access.register(self.context, self.config, &mut self.info, &certificate).await?;
         machines::save_certificate(&folder, self.config, &authority, &certificate)?;
         Ok(Files { certificate, config: holders::read(&folder.join("cluster.toml"))?, unit: String::new() })

@@ -18,7 +18,7 @@ use dfs_proto::NodeId;
 use dfs_proto::msg::keys::Renewal;
 use dfs_proto::msg::rotation::{Generations, RootBundle};
 use dfs_rpc::pki::replace_certificate;
-use dfs_rpc::pki::rotation::{Rotation, reissue};
+use dfs_rpc::pki::rotation::Rotation;
 use serde_json::json;
 
 use self::survey::{Entry, Survey};
@@ -212,7 +212,7 @@ impl Site<'_> {
         let mut signed = Vec::new();
         for stored in self.stored().into_iter().filter(|stored| !dropped.contains(&stored.certificate.identity.id)) {
             let pem =
-                if stored.issuer() == newest { Some(stored.pem.clone()) } else { reissue(&authority, &stored.pem)? };
+                if stored.issuer() == newest { Some(stored.pem.clone()) } else { authority.reissue(&stored.pem)? };
             signed.extend(pem.map(|pem| (stored, pem)));
         }
         Ok(signed)

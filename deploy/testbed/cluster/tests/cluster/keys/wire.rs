@@ -14,7 +14,7 @@ use dfs_proto::msg::data::{
 use dfs_proto::msg::keys::{KeyReply, KeyRequest};
 use dfs_proto::msg::meta::{Answer, ChunkLocation, MetaReply, MetaRequest, Query};
 use dfs_proto::{Access, Caller, Capability, Epoch, ErrorKind, Name, NodeId, Plane, Role, SessionId, WireError};
-use dfs_rpc::{Connection, Endpoint, Pool, RpcError, Target, Tls, call};
+use dfs_rpc::{Connection, Endpoint, Network, Pool, RpcError, Target, Tls, call};
 use tokio::runtime::Runtime;
 
 const DEADLINE: Duration = Duration::from_secs(60);
@@ -28,7 +28,8 @@ pub struct Peer {
 impl Peer {
     pub fn new(cluster_file: &Path) -> Peer {
         let (config, runtime) = (ClusterConfig::load(cluster_file).unwrap(), Runtime::new().unwrap());
-        let endpoint = runtime.block_on(async { Endpoint::client(&Tls::load(&config.tls).unwrap()).unwrap() });
+        let endpoint =
+            runtime.block_on(async { Endpoint::client(&Network::Udp, &Tls::load(&config.tls).unwrap()).unwrap() });
         Peer { config, pool: Pool::new(endpoint), runtime }
     }
 

@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 use dfs_client::api::rotation::{progress, publish_roots};
 use dfs_proto::msg::keys::Renewal;
 use dfs_proto::msg::rotation::Generations;
-use dfs_rpc::pki::rotation::{Rotation, reissue};
+use dfs_rpc::pki::rotation::Rotation;
 use dfs_rpc::pki::{Authority, Described, describe, replace_certificate};
 use tracing::info;
 
@@ -29,7 +29,7 @@ impl World {
         if issuer < new {
             let authority = rotation.switch()?;
             for (path, pem, Described { identity, expires }) in self.certificates()? {
-                let pem = reissue(&authority, &pem)?.context("the certificate is not trusted")?;
+                let pem = authority.reissue(&pem)?.context("the certificate is not trusted")?;
                 if path == offline {
                     replace_certificate(&path, &pem)?;
                 }

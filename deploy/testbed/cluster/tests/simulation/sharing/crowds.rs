@@ -8,7 +8,6 @@ use anyhow::{Result, ensure};
 use dfs_client::api::kernel_cache::{only_permissions, only_subdirectory};
 use dfs_client::{Dfs, ErrorKind, File, InodeId, OpenMode, RenameMode};
 use dfs_proto::limits::LOCK_WAIT_MAX_MS;
-use dfs_rpc::memory::messages;
 use futures::future::try_join_all;
 use tokio::time::{Instant, sleep};
 
@@ -27,7 +26,7 @@ fn machines(mounts: usize) -> impl Iterator<Item = IpAddr> {
 /// The messages between these machines and the namenodes.
 fn traffic(bed: &Bed, machines: impl Iterator<Item = IpAddr>) -> u64 {
     let namenodes = || bed.nodes.iter().filter(|node| node.is_namenode()).map(|node| node.ip);
-    machines.flat_map(|machine| namenodes().map(move |namenode| messages(&bed.fabric, machine, namenode))).sum()
+    machines.flat_map(|machine| namenodes().map(move |namenode| bed.fabric.messages(machine, namenode))).sum()
 }
 
 /// The kernel's permission check.

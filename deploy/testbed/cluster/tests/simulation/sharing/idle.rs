@@ -5,7 +5,6 @@ use std::time::Duration;
 use anyhow::ensure;
 use dfs_client::ErrorKind;
 use dfs_client::api::activity;
-use dfs_rpc::memory::messages;
 use tokio::time::sleep;
 
 use super::{ROOT, with_mounts};
@@ -22,7 +21,7 @@ fn an_idle_mount_sends_few_messages_and_its_next_call_sees_a_change() {
         let (idle, other) = (&team.members[0].0, &team.members[1].0);
         let traffic = || -> u64 {
             let namenodes = team.bed.nodes.iter().filter(|node| node.is_namenode());
-            namenodes.map(|node| messages(&team.bed.fabric, ip(3, 1), node.ip)).sum()
+            namenodes.map(|node| team.bed.fabric.messages(ip(3, 1), node.ip)).sum()
         };
         activity::track(idle);
         let found = idle.lookup(&ROOT, team.dir, &name("new")).await;
