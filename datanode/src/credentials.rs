@@ -8,7 +8,6 @@ use std::time::Duration;
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::{NodeId, Role, WireError, refusals};
-use dfs_rpc::tls::updates::{apply, check_in};
 use dfs_rpc::{Connection, Pool, RpcError, call_namenode, small_file};
 use parking_lot::RwLock;
 use tokio::sync::Mutex;
@@ -95,7 +94,7 @@ pub async fn refresh(node: &Node, leader: &Connection) {
     *refreshed = Some(Instant::now());
     let (tls, revoked_digest) = (node.pool.endpoint().tls(), node.revocations.digest.load(Ordering::Relaxed));
     let ask = |request| async move { call_namenode(leader, &request, CALL_DEADLINE).await };
-    let updates = match check_in(tls, revoked_digest, ask).await {
+    let updates = match tls.check_in(revoked_digest, ask).await {
         Ok(updates) => updates,
         Err(error) => return debug!(%error, "cannot refresh the credentials"),
     };
@@ -105,5 +104,5 @@ pub async fn refresh(node: &Node, leader: &Connection) {
             node.revocations.digest.store(digest, Ordering::Relaxed);
         }
     }
-    apply(tls, updates.roots, updates.certificate).await;
+    tls.apply_updates(updates.roots, updates.certificate).await;
 }

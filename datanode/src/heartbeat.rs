@@ -19,7 +19,6 @@ use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::msg::node::{Heartbeat, HeartbeatReply, NodeReply, NodeRequest, Skew};
 use dfs_proto::{ErrorKind, Plane, Role};
 use dfs_rpc::memory::DeletionGuard;
-use dfs_rpc::tls::updates;
 use dfs_rpc::{Connection, Outage, OutageReport, RpcError, Target, call, call_namenode, node_keys};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -154,7 +153,7 @@ impl Link {
                 }
                 // A restore may have put a new certificate for the same key into the file.
                 if node_keys::is_refusal(&error) {
-                    updates::reload(self.node.pool.endpoint().tls()).await;
+                    self.node.pool.endpoint().tls().reload().await;
                 }
                 self.clocks.clear();
                 self.awaiting = None;

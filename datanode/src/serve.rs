@@ -18,7 +18,6 @@ use std::time::Duration;
 
 use dfs_proto::WireError;
 use dfs_proto::msg::data::DataRequest;
-use dfs_rpc::endpoint::is_trusted;
 use dfs_rpc::trace::{self, TraceId};
 use dfs_rpc::virtual_time::Cost;
 use dfs_rpc::{Connection, Handler, RecvStream, SendStream};
@@ -65,7 +64,7 @@ impl Handler for DataService {
             }
             let next = tokio::time::timeout(IDLE_DEADLINE, recv.recv_request());
             (request, id) = match self.node.leaving.run_until_cancelled(next).await {
-                Some(Ok(Ok(next))) if is_trusted(connection) => next,
+                Some(Ok(Ok(next))) if connection.is_trusted() => next,
                 _ => return send.finish(),
             };
         }
@@ -88,7 +87,7 @@ impl DataService {
             DataRequest::Read { .. } | DataRequest::ReadRanges(_) => {
                 if read::serve(node, connection, request, id, &mut send).await {
                     // No wait since the last bytes were queued, so the end shares their datagram.
-                    node.leaving.run_until_cancelled(dfs_rpc::stream::delivery::deliver(&mut send)).await;
+                    node.leaving.run_until_cancelled(send.deliver()).await;
                 }
             }
             DataRequest::ReadDecoded { chunk, offset, len, capability, stripe } => {

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use dfs_proto::msg::group::GroupStatus;
 use dfs_proto::msg::keys::{EXPIRY_WARNING_S, KeyRequest};
-use dfs_rpc::tls::updates::{apply, check_in, reload};
 use tokio::sync::{Mutex, OnceCell};
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
@@ -114,14 +113,14 @@ impl Group {
         let ask = |request| async move { self.attempt(leader, &request, PATIENCE).await };
         // The second report tells the leader whether the client could save them.
         for _ in 0..2 {
-            let updates = match check_in(self.tls(), 0, ask).await {
+            let updates = match self.tls().check_in(0, ask).await {
                 Ok(updates) => updates,
                 Err(error) => return debug!(%error, "cannot ask for a renewed certificate"),
             };
             if let Some((nodes, _)) = updates.revoked {
                 self.revoked.replace(nodes);
             }
-            if !apply(self.tls(), updates.roots, updates.certificate).await {
+            if !self.tls().apply_updates(updates.roots, updates.certificate).await {
                 return;
             }
         }
@@ -143,7 +142,7 @@ async fn check_in_periodically(group: Weak<Group>) {
             let request = KeyRequest::Scope;
             if group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await.is_err() {
                 // The client may have missed a rotation of the authority.
-                reload(group.tls()).await;
+                group.tls().reload().await;
                 continue;
             }
             group.learn_within(group.leader(), ATTEMPT).await;

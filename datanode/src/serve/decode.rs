@@ -45,7 +45,7 @@ pub async fn serve(node: &Arc<Node>, peer: PeerIdentity, request: Request, mut s
         }
         let _ = timeout(SEND_DEADLINE, send.send(&Err::<ReadReply, WireError>(error))).await;
     }
-    node.leaving.run_until_cancelled(dfs_rpc::stream::delivery::deliver(&mut send)).await;
+    node.leaving.run_until_cancelled(send.deliver()).await;
 }
 
 async fn stream(

@@ -18,7 +18,6 @@ use dfs_proto::msg::confirmation::{ConfirmedKeys, NodeKeys};
 use dfs_proto::msg::groups::GroupId;
 use dfs_rpc::Tls;
 use dfs_rpc::node_keys::certified_ms;
-use dfs_rpc::tls::updates::generations;
 
 use super::file::Reader;
 use crate::config::Config;
@@ -211,7 +210,7 @@ fn require_enabled_key(config: &Config, state: &StateStore) -> anyhow::Result<()
 
 /// An outdated copy of a namenode's files would make it trust a retired authority again.
 fn require_current_roots(config: &Config, state: &StateStore) -> anyhow::Result<()> {
-    let (oldest, _) = generations(&Tls::load(&config.tls)?).roots;
+    let (oldest, _) = Tls::load(&config.tls)?.generations().roots;
     ensure!(
         state.read(dfs_meta::state::rows::rotation::roots)?.is_none_or(|row| row.span.0 <= oldest),
         "{} has a certificate authority that was retired before the backup; use the current copy of the namenode's files, \

@@ -22,7 +22,6 @@ use dfs_proto::msg::keys::KeyRequest;
 use dfs_proto::msg::stripes::StripeRequest;
 use dfs_proto::{ErrorKind, NodeId, Role, Timestamp, WireError};
 use dfs_rpc::Pool;
-use dfs_rpc::tls::updates::generations;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::info;
@@ -142,7 +141,7 @@ async fn add(namenode: &Arc<Namenode>, namenodes: Vec<Contact>) -> Result<(), Wi
         ));
     }
     let published = namenode.read(dfs_meta::state::rows::rotation::roots)?.map(|row| row.span);
-    let (oldest, newest) = published.unwrap_or_default().max(generations(&namenode.process.credentials.tls).roots);
+    let (oldest, newest) = published.unwrap_or_default().max(namenode.process.credentials.tls.generations().roots);
     let is_new = namenode.read(list)?.iter().all(|known| known.group() != named.group());
     if is_new && oldest != newest {
         let text = "the certificate authority is being rotated; finish that before you add a group";

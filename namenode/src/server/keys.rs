@@ -16,7 +16,6 @@ use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::msg::quotas::QuotaRequest;
 use dfs_proto::msg::rotation::{Generations, Updates};
 use dfs_proto::{CapabilityKey, ErrorKind, InodeId, NodeId, PeerIdentity, Role, Timestamp, WireError, refusals};
-use dfs_rpc::tls::updates::generations;
 use tokio::time::Instant;
 use tracing::info;
 
@@ -88,7 +87,7 @@ pub async fn answer(namenode: &Arc<Namenode>, peer: PeerIdentity, request: KeyRe
         KeyRequest::Progress { from } => rotation::progress(namenode, from).map(KeyReply::Progress),
         KeyRequest::Generations => Ok(KeyReply::Generations(
             NodeId(namenode.process.config.node),
-            generations(&namenode.process.credentials.tls),
+            namenode.process.credentials.tls.generations(),
         )),
         KeyRequest::Expiring => {
             let (credentials, leads) = (&namenode.process.credentials, namenode.leading().is_ok());

@@ -11,7 +11,6 @@ use dfs_proto::msg::rotation::{
 };
 use dfs_proto::{ErrorKind, NodeId, Timestamp, WireError};
 use dfs_rpc::pki::rotation::validity;
-use dfs_rpc::tls::updates::{check_bundle, generations, was_issued};
 use tokio::time::Instant;
 use tracing::{debug, info};
 
@@ -35,7 +34,7 @@ pub fn updates(
 
 pub async fn note(namenode: &Namenode, id: NodeId, has: Generations) -> Result<(), WireError> {
     // Ignoring impossible reports limits the log entries and the memory that one key can cause.
-    let (oldest, newest) = generations(&namenode.process.credentials.tls).roots;
+    let (oldest, newest) = namenode.process.credentials.tls.generations().roots;
     let possible = oldest.saturating_sub(1)..=newest.saturating_add(1);
     if ![has.roots.0, has.roots.1, has.issuer].iter().all(|generation| possible.contains(generation)) {
         return Ok(());
@@ -59,7 +58,7 @@ pub fn progress(namenode: &Namenode, from: NodeId) -> Result<Progress, WireError
 }
 
 pub async fn publish_roots(namenode: &Namenode, bundle: RootBundle) -> Result<(), WireError> {
-    let span = check_bundle(&namenode.process.credentials.tls, &bundle).map_err(|cause| {
+    let span = namenode.process.credentials.tls.check_bundle(&bundle).map_err(|cause| {
         WireError::new(
             ErrorKind::InvalidArgument,
             format!("the leader refuses the bundle of root certificates: {cause}"),
@@ -76,7 +75,7 @@ pub async fn publish_roots(namenode: &Namenode, bundle: RootBundle) -> Result<()
 /// Publishes the roots of group 0 in another group. A restored group 0 can send roots that this group has retired.
 pub async fn adopt_roots(namenode: &Namenode, bundle: RootBundle) -> Result<(), WireError> {
     let known = namenode.read(rotation::roots)?.map(|row| row.span);
-    match check_bundle(&namenode.process.credentials.tls, &bundle) {
+    match namenode.process.credentials.tls.check_bundle(&bundle) {
         Ok(span) if Some(span) > known => publish_roots(namenode, bundle).await,
         _ => Ok(()),
     }
@@ -85,7 +84,7 @@ pub async fn adopt_roots(namenode: &Namenode, bundle: RootBundle) -> Result<(), 
 pub async fn publish_certificate(namenode: &Namenode, renewal: Renewal) -> Result<(), WireError> {
     let body = match validity(&renewal.pem).filter(|validity| validity.issuer > FIRST_GENERATION) {
         None => Body::PublishCertificate(renewal),
-        Some(validity) if was_issued(&namenode.process.credentials.tls, &renewal.pem, renewal.id) => {
+        Some(validity) if namenode.process.credentials.tls.was_issued(&renewal.pem, renewal.id) => {
             Body::Rotation(RotationCommand::Certificate(renewal.id, CertificateRow { validity, pem: renewal.pem }))
         }
         Some(_) => {

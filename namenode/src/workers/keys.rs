@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use dfs_meta::machine::chunk_keys;
 use dfs_proto::WireError;
-use dfs_rpc::tls::updates::{apply, generations};
 
 use super::driver::{RunsOn, Step, Worker};
 use crate::namenode::Namenode;
@@ -30,8 +29,8 @@ async fn step(namenode: &Namenode) -> Result<(), WireError> {
     namenode.follow_revocations()?;
     namenode.follow_confirmed_keys()?;
     let tls = &namenode.process.credentials.tls;
-    let updates = rotation::updates(namenode, tls.identity().id, generations(tls), tls.stored_expiry())?;
-    apply(tls, updates.roots, updates.certificate).await;
+    let updates = rotation::updates(namenode, tls.identity().id, tls.generations(), tls.stored_expiry())?;
+    tls.apply_updates(updates.roots, updates.certificate).await;
     if namenode.leading().is_err() {
         return Ok(());
     }

@@ -440,9 +440,9 @@ impl Connection {
             extras.close();
         }
     }
-}
 
-/// Whether the peer's certificate has not expired since the handshake, and its authority has not been retired.
-pub fn is_trusted(connection: &Connection) -> bool {
-    !connection.has_expired() && !connection.is_retired()
+    /// Whether the peer's certificate has not expired since the handshake, and its authority has not been retired.
+    pub fn is_trusted(&self) -> bool {
+        !self.has_expired() && !self.is_retired()
+    }
 }

@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, debug, info, info_span};
 
-use crate::endpoint::{Connection, Endpoint, is_trusted};
+use crate::endpoint::{Connection, Endpoint};
 use crate::inline::{self, Work};
 use crate::relocate::Destination;
 use crate::stream::{RecvStream, SendStream};
@@ -119,7 +119,7 @@ async fn serve_connection<H: Handler>(
             () = shutdown.cancelled() => break,
             stream = connection.accept() => match stream {
                 // A peer with a renewed certificate presents it when it connects again.
-                Ok(_) if !is_trusted(&connection) => {
+                Ok(_) if !connection.is_trusted() => {
                     info!("closing the connection: the peer's certificate has expired or is disabled, or its authority was retired");
                     connection.close();
                     break;

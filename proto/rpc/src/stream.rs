@@ -1,6 +1,6 @@
 //! One stream: messages framed by a length, and raw bytes that never pass through the codec.
 
-pub mod delivery;
+mod delivery;
 
 use std::pin::pin;
 use std::sync::Arc;

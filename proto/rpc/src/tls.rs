@@ -1,6 +1,6 @@
 //! Mutual TLS 1.3 under the cluster's own authority. There is no mode without it.
 
-pub mod updates;
+mod updates;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -99,7 +99,7 @@ impl Tls {
     /// Uses a renewed certificate for new connections and writes it to the certificate's file. A failure is logged, and
     /// [`Tls::stored_expiry`] then stays as it was.
     pub async fn install(&self, pem: String) {
-        updates::apply(self, None, Some(pem)).await;
+        self.apply_updates(None, Some(pem)).await;
     }
 
     pub fn identity(&self) -> PeerIdentity {

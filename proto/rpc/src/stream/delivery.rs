@@ -7,13 +7,15 @@ use super::{SendStream, Sending};
 /// After this time, the rest of the response is sent whether or not the peer wants it.
 const CANCELLABLE: Duration = Duration::from_secs(120);
 
-/// Finishes the stream, and discards its unsent bytes if the peer stops reading. quinn sends all the bytes of a stream that
-/// is finished and dropped, even after `STOP_SENDING`.
-pub async fn deliver(send: &mut SendStream) {
-    send.finish();
-    let Sending::Quic(stream) = &send.inner else { return };
-    let stopped = tokio::time::timeout(CANCELLABLE, stream.stopped()).await;
-    if matches!(stopped, Ok(Ok(Some(_)))) {
-        send.reset();
+impl SendStream {
+    /// Finishes the stream, and discards its unsent bytes if the peer stops reading. quinn sends all the bytes of a stream that
+    /// is finished and dropped, even after `STOP_SENDING`.
+    pub async fn deliver(&mut self) {
+        self.finish();
+        let Sending::Quic(stream) = &self.inner else { return };
+        let stopped = tokio::time::timeout(CANCELLABLE, stream.stopped()).await;
+        if matches!(stopped, Ok(Ok(Some(_)))) {
+            self.reset();
+        }
     }
 }

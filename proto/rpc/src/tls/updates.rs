@@ -14,47 +14,49 @@ use crate::certificate::{date, replace_file};
 use crate::error::RpcError;
 use crate::roots::Roots;
 
-/// The authorities in this process's files.
-pub fn generations(tls: &Tls) -> Generations {
-    Generations { roots: *tls.trust.stored.lock(), issuer: tls.own.current().stored.issuer }
-}
-
-/// The generations in a bundle, if this process would accept it.
-pub fn check_bundle(tls: &Tls, bundle: &RootBundle) -> Result<(u32, u32), String> {
-    tls.trust.roots().successor(bundle).map(|roots| roots.span)
-}
-
-/// Whether a trusted authority has issued this certificate to the holder. It may have expired.
-pub fn was_issued(tls: &Tls, pem: &str, holder: NodeId) -> bool {
-    CertificateDer::from_pem_slice(pem.as_bytes()).is_ok_and(|cert| {
-        identity_of(&cert).is_some_and(|identity| identity.id == holder) && tls.trust.roots().have_signed(&cert)
-    })
-}
-
-/// Tells the leader, through `ask`, what this process's files hold, and returns what the leader has for it.
-pub async fn check_in<F>(tls: &Tls, revoked_digest: u64, ask: impl Fn(KeyRequest) -> F) -> Result<Updates, RpcError>
-where
-    F: Future<Output = Result<KeyReply, RpcError>>,
-{
-    let expires = tls.stored_expiry();
-    match ask(KeyRequest::CheckIn { expires, revoked_digest, generations: generations(tls) }).await? {
-        KeyReply::Updates(updates) => Ok(updates),
-        _ => Err(RpcError::Malformed("the reply is not about certificates".into())),
+impl Tls {
+    /// The authorities in this process's files.
+    pub fn generations(&self) -> Generations {
+        Generations { roots: *self.trust.stored.lock(), issuer: self.own.current().stored.issuer }
     }
-}
 
-/// Uses new roots and a new certificate, and saves them. Failures are logged. Returns whether there was either.
-pub async fn apply(tls: &Tls, roots: Option<RootBundle>, certificate: Option<String>) -> bool {
-    let has_any = roots.is_some() || certificate.is_some();
-    if has_any {
-        update(tls.clone(), roots, certificate).await;
+    /// The generations in a bundle, if this process would accept it.
+    pub fn check_bundle(&self, bundle: &RootBundle) -> Result<(u32, u32), String> {
+        self.trust.roots().successor(bundle).map(|roots| roots.span)
     }
-    has_any
-}
 
-/// Uses newer roots and a newer certificate that an administrator has copied into the files.
-pub async fn reload(tls: &Tls) {
-    update(tls.clone(), None, None).await;
+    /// Whether a trusted authority has issued this certificate to the holder. It may have expired.
+    pub fn was_issued(&self, pem: &str, holder: NodeId) -> bool {
+        CertificateDer::from_pem_slice(pem.as_bytes()).is_ok_and(|cert| {
+            identity_of(&cert).is_some_and(|identity| identity.id == holder) && self.trust.roots().have_signed(&cert)
+        })
+    }
+
+    /// Tells the leader, through `ask`, what this process's files hold, and returns what the leader has for it.
+    pub async fn check_in<F>(&self, revoked_digest: u64, ask: impl Fn(KeyRequest) -> F) -> Result<Updates, RpcError>
+    where
+        F: Future<Output = Result<KeyReply, RpcError>>,
+    {
+        let expires = self.stored_expiry();
+        match ask(KeyRequest::CheckIn { expires, revoked_digest, generations: self.generations() }).await? {
+            KeyReply::Updates(updates) => Ok(updates),
+            _ => Err(RpcError::Malformed("the reply is not about certificates".into())),
+        }
+    }
+
+    /// Uses newer roots and a newer certificate that an administrator has copied into the files.
+    pub async fn reload(&self) {
+        update(self.clone(), None, None).await;
+    }
+
+    /// Uses new roots and a new certificate, and saves them. Failures are logged. Returns whether there was either.
+    pub async fn apply_updates(&self, roots: Option<RootBundle>, certificate: Option<String>) -> bool {
+        let has_any = roots.is_some() || certificate.is_some();
+        if has_any {
+            update(self.clone(), roots, certificate).await;
+        }
+        has_any
+    }
 }
 
 async fn update(tls: Tls, roots: Option<RootBundle>, certificate: Option<String>) {
@@ -92,7 +94,7 @@ fn install_roots(tls: &Tls, bundle: &RootBundle) -> Result<(), String> {
     let (span, path) = (roots.span, &tls.trust.path);
     let is_new = tls.trust.adopt(roots)?;
     let consequence = "the old ones stop working during the rotation";
-    if generations(tls).roots == span || save(path, &bundle.pem, is_new, "the new root certificates", consequence) {
+    if tls.generations().roots == span || save(path, &bundle.pem, is_new, "the new root certificates", consequence) {
         *tls.trust.stored.lock() = span;
         info!(path = %path.display(), oldest = span.0, newest = span.1, "installed new root certificates");
     }

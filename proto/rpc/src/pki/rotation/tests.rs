@@ -6,7 +6,6 @@ use tokio_util::sync::CancellationToken;
 
 use super::*;
 use crate::Network;
-use crate::tls::updates::{apply, check_bundle, generations, reload};
 use crate::{Connection, Endpoint, Handler, Pool, RecvStream, SendStream, Target, Tls, TlsFiles, call, serve};
 
 fn found() -> (TempDir, Rotation) {
@@ -49,20 +48,20 @@ async fn a_holder_accepts_only_the_next_step_of_its_own_authority() {
     let (certificate, last) = (reissued(&rotation, &tls), rotation.finish().unwrap());
     let forged = RootBundle { pem: rival.pem.clone(), ..both.clone() };
     for bundle in [&forged, &begin(&other), &last, &RootBundle { pem: "text".into(), signature: Vec::new() }] {
-        assert!(check_bundle(&tls, bundle).is_err());
+        assert!(tls.check_bundle(bundle).is_err());
     }
     let [late, idle] = [(); 2].map(|()| Tls::load(&files).unwrap());
-    apply(&tls, Some(both.clone()), certificate).await;
-    assert!(check_bundle(&tls, &rival).is_err());
-    apply(&tls, Some(old_root), Some(old_certificate.clone())).await;
-    assert_eq!(generations(&tls), Generations { roots: (1, 2), issuer: 2 });
-    apply(&tls, Some(last), None).await;
+    tls.apply_updates(Some(both.clone()), certificate).await;
+    assert!(tls.check_bundle(&rival).is_err());
+    tls.apply_updates(Some(old_root), Some(old_certificate.clone())).await;
+    assert_eq!(tls.generations(), Generations { roots: (1, 2), issuer: 2 });
+    tls.apply_updates(Some(last), None).await;
 
     // Other processes share the files, and one of them gets an outdated reply.
-    apply(&late, Some(both), Some(old_certificate)).await;
-    reload(&idle).await;
+    late.apply_updates(Some(both), Some(old_certificate)).await;
+    idle.reload().await;
     for tls in [tls, late, idle, Tls::load(&files).unwrap()] {
-        assert_eq!((generations(&tls), tls.stored_expiry()), (Generations::only(2), None));
+        assert_eq!((tls.generations(), tls.stored_expiry()), (Generations::only(2), None));
     }
 }
 
@@ -71,8 +70,8 @@ async fn roots_that_cannot_be_saved_are_used_but_not_reported() {
     let (_dir, rotation) = found();
     let (tls, files) = holder(&rotation, 1);
     fs::remove_file(files.ca).unwrap();
-    apply(&tls, Some(begin(&rotation)), None).await;
-    assert_eq!((tls.trust.roots().span, generations(&tls)), ((1, 2), Generations::FIRST));
+    tls.apply_updates(Some(begin(&rotation)), None).await;
+    assert_eq!((tls.trust.roots().span, tls.generations()), ((1, 2), Generations::FIRST));
 }
 
 struct Echo;
@@ -103,16 +102,16 @@ async fn retiring_an_authority_ends_its_connections_and_no_request_of_a_current_
     };
     let both = begin(&rotation);
     for tls in [&server, &current, &lagging] {
-        apply(tls, Some(both.clone()), None).await;
+        tls.apply_updates(Some(both.clone()), None).await;
     }
     for tls in [&server, &current] {
         assert!(reaches(&from_current).await && reaches(&from_lagging).await);
-        apply(tls, None, reissued(&rotation, tls)).await;
+        tls.apply_updates(None, reissued(&rotation, tls)).await;
     }
     let established = from_current.get(&to_lagging).await.unwrap();
     assert!(answers(&established).await);
     for tls in [&server, &current] {
-        apply(tls, Some(rotation.finish().unwrap()), None).await;
+        tls.apply_updates(Some(rotation.finish().unwrap()), None).await;
         assert!(reaches(&from_current).await);
         // First on the established connection, and then on a new one.
         assert!(!reaches(&from_lagging).await);

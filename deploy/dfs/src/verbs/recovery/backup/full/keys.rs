@@ -16,7 +16,6 @@ use dfs_cli::{certificates, units};
 use dfs_client::ClusterConfig;
 use dfs_proto::Role;
 use dfs_rpc::Tls;
-use dfs_rpc::tls::updates::generations;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::process::Command;
@@ -74,7 +73,7 @@ fn mounts_in(dir: &Path) -> std::io::Result<Vec<String>> {
 
 /// The generation of the oldest authority that a key trusts. An unusable certificate must not prevent a backup.
 pub fn oldest_authority(config: &ClusterConfig) -> Option<u32> {
-    Tls::load(&config.tls).ok().map(|tls| generations(&tls).roots.0)
+    Tls::load(&config.tls).ok().map(|tls| tls.generations().roots.0)
 }
 
 /// Fails if the copy is damaged. Warns if it is missing, or lacks something that a restore of the backup needs.
