@@ -27,8 +27,6 @@ pub struct Snapshots {
     spans_groups: AtomicBool,
     /// The number of the latest flush, and the sessions that have confirmed it.
     asked: Mutex<(u64, BTreeSet<SessionId>)>,
-    /// The sessions that have ended with pending changes, each with whether a snapshot or a backup has counted it.
-    ended: Mutex<BTreeMap<SessionId, bool>>,
     progress: Notify,
 }
 
@@ -39,7 +37,6 @@ impl Default for Snapshots {
             taking: AtomicBool::new(false),
             spans_groups: AtomicBool::new(false),
             asked: Mutex::default(),
-            ended: Mutex::default(),
             progress: Notify::new(),
         }
     }
@@ -88,20 +85,12 @@ impl Taking<'_> {
         self.snapshots.spans_groups.store(true, Ordering::Release);
     }
 
-    /// A snapshot or a backup has counted these sessions. The next one omits those that have ended, so that a dead mount
-    /// cannot block backups and mirrors.
-    pub fn reported(&self, late: &BTreeSet<SessionId>) {
-        self.snapshots.ended.lock().iter_mut().for_each(|(session, is_counted)| *is_counted |= late.contains(session));
-    }
-
     /// Makes all clients flush, and returns the sessions that did not confirm it in time. `clients` lists those that can
-    /// write, each with whether it counts even while it has no watch stream. `unsettled` lists those that have ended
-    /// with pending changes.
+    /// write, each with whether it counts even while it has no watch stream.
     pub async fn store_all(
         &self,
         watches: &Watches,
         clients: impl Fn() -> Result<BTreeMap<SessionId, bool>, WireError>,
-        unsettled: impl Fn() -> Result<Vec<SessionId>, WireError>,
     ) -> Result<BTreeSet<SessionId>, WireError> {
         let numbers = if self.snapshots.spans_groups() { SPANNING_FLUSHES..u64::MAX } else { 1..SPANNING_FLUSHES };
         let (number, mut streams) = (rand::random_range(numbers), BTreeMap::new());
@@ -117,10 +106,7 @@ impl Taking<'_> {
             awaited
                 .retain(|session, is_required| is_unconfirmed(session) && (*is_required || watches.is_open(*session)));
             if awaited.is_empty() || Instant::now() >= until {
-                let (unsettled, mut ended) = (unsettled()?, self.snapshots.ended.lock());
-                *ended = unsettled.into_iter().map(|session| (session, ended.get(&session) == Some(&true))).collect();
-                let uncounted = ended.iter().filter(|(_, is_counted)| !**is_counted).map(|(session, _)| *session);
-                return Ok(awaited.into_keys().chain(uncounted.filter(is_unconfirmed)).collect());
+                return Ok(awaited.into_keys().collect());
             }
             tokio::select! {
                 () = progress => {}
@@ -158,7 +144,7 @@ mod tests {
             quick.recv().await
         };
         let ended = tokio::select! {
-            late = taking.store_all(&watches, || Ok([1, 2].map(|id| (SessionId(id), false)).into()), || Ok(vec![])) => late.unwrap(),
+            late = taking.store_all(&watches, || Ok([1, 2].map(|id| (SessionId(id), false)).into())) => late.unwrap(),
             _ = answer => panic!("asked again"),
         };
         assert_eq!(ended, [SessionId(2)].into());
@@ -176,8 +162,7 @@ mod tests {
             snapshots.stored(SessionId(1), stream.recv().await.unwrap().revocation.store);
             stream
         };
-        let (left, _stream) =
-            tokio::join!(taking.store_all(&watches, || Ok([(SessionId(1), true)].into()), || Ok(vec![])), late);
+        let (left, _stream) = tokio::join!(taking.store_all(&watches, || Ok([(SessionId(1), true)].into())), late);
         assert!(left.unwrap().is_empty());
     }
 
@@ -193,17 +178,6 @@ mod tests {
             snapshots.stored(SessionId(1), second.recv().await.unwrap().revocation.store);
         });
         let clients = || Ok([(SessionId(1), true), (SessionId(3), false)].into());
-        assert!(tokio::join!(taking.store_all(&watches, clients, || Ok(vec![])), mount).0.unwrap().is_empty());
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn an_ended_mount_is_late_until_a_snapshot_has_counted_it() {
-        let (snapshots, watches) = (Snapshots::default(), Watches::default());
-        let taking = snapshots.begin().unwrap();
-        let unsettled = || Ok(vec![SessionId(1), SessionId(2)]);
-        let late = async || taking.store_all(&watches, || Ok(BTreeMap::new()), unsettled).await.unwrap();
-        assert_eq!(late().await.len(), 2);
-        taking.reported(&[SessionId(1)].into());
-        assert_eq!(late().await, [SessionId(2)].into());
+        assert!(tokio::join!(taking.store_all(&watches, clients), mount).0.unwrap().is_empty());
     }
 }

@@ -43,7 +43,7 @@ pub async fn answer(
         }
         HistoryRequest::Flush => {
             let taking = namenode.snapshots.begin().ok_or_else(snapshots::another_is_running)?;
-            let late = snapshots::store_all(namenode, &taking).await?.len() as u32;
+            let late = snapshots::flush(namenode, &taking).await?;
             return Ok(MetaReply::History(Box::new(HistoryReply::Flushed { late })));
         }
         HistoryRequest::Unreadable { files } => {

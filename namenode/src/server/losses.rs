@@ -87,11 +87,6 @@ pub async fn reported(
     Ok(MetaReply::LossesAcknowledged(acknowledged))
 }
 
-/// The ended sessions whose pending changes are neither stored nor reported as lost.
-pub fn unsettled(namenode: &Namenode) -> Result<Vec<SessionId>, WireError> {
-    Ok(namenode.read(losses)?.into_iter().filter(|(_, row)| row.is_unsettled).map(|(session, _)| session).collect())
-}
-
 pub async fn count_unsettled(namenode: &Namenode) -> Result<ServiceReply, WireError> {
     namenode.leading()?;
     namenode.read_barrier().await?;

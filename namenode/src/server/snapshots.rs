@@ -1,6 +1,6 @@
 //! Snapshots of the whole tree: taken when everything that was done before is in the rows.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use dfs_meta::machine::history::Flush;
@@ -116,13 +116,7 @@ async fn names_are_known(namenode: &Namenode) -> Result<(), WireError> {
 
 /// Flushes all clients for a snapshot or a backup, and returns the number of those whose changes it may lack.
 pub(super) async fn flush(namenode: &Namenode, taking: &Taking<'_>) -> Result<u32, WireError> {
-    let late = store_all(namenode, taking).await?;
-    taking.reported(&late);
-    Ok(late.len() as u32)
-}
-
-pub(super) async fn store_all(namenode: &Namenode, taking: &Taking<'_>) -> Result<BTreeSet<SessionId>, WireError> {
-    taking.store_all(&namenode.watches, || clients(namenode), || super::losses::unsettled(namenode)).await
+    Ok(taking.store_all(&namenode.watches, || clients(namenode)).await?.len() as u32)
 }
 
 /// The sessions that can write, each with whether a flush waits for it even without a watch stream.

@@ -93,10 +93,8 @@ fn the_warning_outlasts_the_leader_and_reaches_every_snapshot_until_it_is_cleare
     assert_eq!(status["health"], "HEALTH_WARN");
     assert!(status["reasons"].to_string().contains("may have lost its last changes"), "{status}");
 
-    // The leader counts the ended session as late once.
-    cluster.run(["snapshot", "create", "first", "--allow-late"]).unwrap();
     let backups = bed.dir.path().join("backups");
-    for words in [["snapshot", "create", "second"], ["backup", "create", backups.to_str().unwrap()]] {
+    for words in [["snapshot", "create", "first"], ["backup", "create", backups.to_str().unwrap()]] {
         let output = cluster.output(words).unwrap();
         let printed = String::from_utf8_lossy(&output.stderr);
         assert!(output.status.success() && printed.contains("1 killed or disconnected mount"), "{printed}");
