@@ -317,7 +317,13 @@ impl<'a> Progress<'a> {
         self.tally.end()?;
         let differences: u64 = counts.actions.iter().map(get).sum();
         if self.check && differences > 0 {
-            return Err(Failure::failed(format!("the check found {}", plural(differences, "difference"))));
+            let failure = Failure::failed(format!("the check found {}", plural(differences, "difference")));
+            return Err(match counts.of(Action::Update) == differences {
+                true => failure.hint(
+                    "the contents are equal; only attributes differ, such as times, which `put` keeps only with -a",
+                ),
+                false => failure,
+            });
         }
         if counts.source_has_changed() { Err(Failure::silent(Exit::Vanished)) } else { Ok(()) }
     }

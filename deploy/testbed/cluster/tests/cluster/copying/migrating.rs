@@ -12,6 +12,7 @@ for change in 'echo x >src/a; touch -r $M/checked/a src/a' 'chmod 600 src/a' 'se
   eval "$change"; check 1 'difference'; check 1 'difference'
   dfs sync -ac --delete src/ dfs:/checked; check 0 ''
 done
+touch -d 2001-01-01 src/a; check 1 'only attributes differ'
 "#;
 
 const PATTERN_FILES: &str = r#"
