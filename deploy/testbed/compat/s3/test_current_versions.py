@@ -10,7 +10,7 @@ import pytest
 from bed import Cluster, keys_of, read
 from test_versions import put, set_versioning, versions
 
-REFUSAL = "use S3, or suspend the bucket's versioning"
+REFUSAL = "change or delete it through S3"
 
 
 @pytest.fixture
@@ -81,6 +81,13 @@ def test_other_files_and_copies_stay_free(cluster: Cluster, s3: Any, bucket: str
         (copy / "e/k").write_bytes(b"changed")
         shutil.rmtree(copy)
     assert versions(s3, bucket, Prefix="d/e/k") == [version]
+
+
+def test_suspended_versioning_still_protects_a_version(s3: Any, bucket: str, mounted: Path, version: str) -> None:
     set_versioning(s3, bucket, "Suspended")
+    with pytest.raises(PermissionError):
+        (mounted / "d/e/k").write_bytes(b"lost")
+    s3.delete_object(Bucket=bucket, Key="d/e/k")
     (mounted / "d/e/k").write_bytes(b"changed")
+    assert read(s3, bucket, "d/e/k", VersionId=version) == b"kept"
     assert read(s3, bucket, "d/e/k") == b"changed"

@@ -427,6 +427,14 @@ def test_old_versions_stay_readable_while_versioning_is_suspended(alice, bob, ow
         assert read(bob, own, "k", VersionId=first) == b"x"
 
 
+def move(file, target):
+    """Moves a current version with its record, as a mount can until the upgrade to 0.7.0 is finalized."""
+    record = os.getxattr(file, "user.dfs.s3")
+    unprotect(file)
+    file.rename(target)
+    os.setxattr(target, "user.dfs.s3", record)
+
+
 @pytest.mark.parametrize("source", ["other key", "other bucket", "former file"])
 def test_another_upload_does_not_open_the_versions_of_an_earlier_release(cluster, alice, bob, own, top, source):
     top.chmod(0o755)
@@ -446,17 +454,16 @@ def test_another_upload_does_not_open_the_versions_of_an_earlier_release(cluster
         alice.create_bucket(Bucket=f"{own}-other")
         set_versioning(alice, f"{own}-other")
         put(alice, f"{own}-other", "k")
-        set_versioning(alice, f"{own}-other", "Suspended")
-        (top.parent / f"{own}-other/k").rename(top / source)
-    set_versioning(alice, own, "Suspended")
+        move(top.parent / f"{own}-other/k", top / source)
+    unprotect(top / "k")
     (top / "k").write_bytes(b"mount")
     assert read(bob, own, "k", VersionId=first) == b"x"
     (top / "k").rename(top / "away")
-    (top / source).rename(top / "k")
+    move(top / source, top / "k")
     assert read(alice, own, "k", VersionId=second) == b"x"
     with refused("AccessDenied"):
         read(bob, own, "k", VersionId=second)
+    unprotect(top / "k")
     (top / "away").rename(top / "k")
-    set_versioning(alice, own)
     alice.delete_object(Bucket=own, Key="k", VersionId=second)
     assert read(bob, own, "k", VersionId=first) == b"x"

@@ -3,10 +3,11 @@
 import json
 import os
 import subprocess
+from pathlib import Path
 
 import pytest
 
-from bed import Cluster, read, refused, run
+from bed import Cluster, read, refused, run, unprotect
 from test_versions import HISTORY, put, set_versioning, versions
 
 HEADERS = {"ContentType": "a/b", "Metadata": {"note": "kept"}, "Tagging": "color=red"}
@@ -51,7 +52,7 @@ def old_versions(s3, bucket):
 
 def test_deleting_what_a_source_lacks_leaves_the_old_versions(cluster, alice, own, path, as_alice, tmp_path):
     before, site = old_versions(alice, own), tmp_path / "site"
-    set_versioning(alice, own, "Suspended")
+    unprotect(Path(f"{cluster.mount}{path}/d/k"))
     # A copy that version 0.3.0 made has such a directory.
     (site / HISTORY).mkdir(parents=True)
     for delete in [

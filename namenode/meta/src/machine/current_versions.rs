@@ -25,11 +25,6 @@ struct Record {
     key_hash: Option<u64>,
 }
 
-#[derive(Deserialize)]
-struct Versioning {
-    enabled: bool,
-}
-
 /// Precedes every operation except the steps of a sequence, which a mount has acknowledged already.
 pub(crate) fn admit(view: &dyn View, session: SessionId, op: &Op) -> Result<(), Failure> {
     // These store the writes to a file whose open the leader has admitted.
@@ -121,7 +116,7 @@ pub(crate) fn uploaded_key(view: &dyn View, file: InodeId) -> Result<Option<u64>
     Ok(key_hash.filter(|_| is_version))
 }
 
-/// Refuses if the name is the key with this hash in a bucket with versioning enabled, unless the session keeps the version.
+/// Refuses if the name is the key with this hash in a versioned bucket, unless the session keeps the version.
 fn require_other_key(
     view: &dyn View,
     session: SessionId,
@@ -132,7 +127,9 @@ fn require_other_key(
     let (mut key, mut bucket, mut above) = (name.as_bytes().to_vec(), None, Vec::new());
     while above.len() < version_times::DEPTH_MAX {
         above.push(directory);
-        if is_enabled(view, directory)? && digest(&SHA256, &key).as_ref().starts_with(&hash.to_be_bytes()) {
+        if attribute(view, directory, S3_VERSIONING)?.is_some()
+            && digest(&SHA256, &key).as_ref().starts_with(&hash.to_be_bytes())
+        {
             bucket = Some(directory);
         }
         let detached = rows::get(view, &RemovalRow::key(directory))?.map(|removal| (removal.parent, removal.name));
@@ -144,16 +141,11 @@ fn require_other_key(
     }
     match bucket {
         Some(bucket) if !is_gateway(view, session, bucket, hash)? && !is_restoring(view, session, &above)? => {
-            let text = "S3 would lose the current version of an object; use S3, or suspend the bucket's versioning";
+            let text = "S3 would lose the current version of an object; change or delete it through S3";
             Err(refuse(ErrorKind::NotPermitted, text))
         }
         _ => Ok(()),
     }
-}
-
-fn is_enabled(view: &dyn View, directory: InodeId) -> Result<bool, Fault> {
-    let setting = attribute(view, directory, S3_VERSIONING)?;
-    Ok(setting.is_some_and(|json| matches!(serde_json::from_slice(json.as_bytes()), Ok(Versioning { enabled: true }))))
 }
 
 /// Whether the session has the lock that a gateway takes for each change of the key.

@@ -10,7 +10,9 @@ use dfs_client::admin::Setting;
 use dfs_client::files::record;
 use dfs_client::files::reserved::S3_RECORD;
 use dfs_client::history::Snapshot;
-use dfs_client::{AccessAcl, Caller, Dfs, Name, OpenMode, S3_GUEST_ID, SetAttr, SetTime, XattrMode, XattrName};
+use dfs_client::{
+    AccessAcl, Caller, Dfs, Name, OpenMode, S3_GUEST_ID, SetAttr, SetTime, XattrMode, XattrName, XattrValue,
+};
 use dfs_proto::msg::listing::KeyRange;
 use dfs_proto::xattr::ACCESS_ACL;
 use dfs_s3::direct::Bucket;
@@ -235,9 +237,12 @@ fn a_restored_bucket_has_its_version_ids_after_a_restore_of_single_keys() {
         }
         let versions = async || bucket.versions(KeyRange::default(), 100).await;
         let first = (snapshot(dfs, "/b", "first").await?, versions().await?);
-        bucket.set_versioning(false).await?;
+        // The leader protects no file whose record lacks the hash of its key.
+        let (file, name) = (dfs.resolve(&ROOT, "/b/rewritten").await?.inode, XattrName::new(S3_RECORD)?);
+        let record = String::from_utf8(dfs.get_xattr(&ROOT, file, &name).await?.as_bytes().to_vec())?;
+        let record = XattrValue::new(record.replace("key_hash", "unknown"))?;
+        dfs.set_xattr(&ROOT, file, &name, record, XattrMode::Set).await?;
         dfs.write_file(&ROOT, "/b/rewritten", "second".into()).await?;
-        bucket.set_versioning(true).await?;
         for key in ["key", "replaced"] {
             bucket.put(key, "second".into()).await?;
         }
