@@ -1,4 +1,6 @@
 //! The public methods of `Dfs` and `File`. They check their arguments and call the engine.
+//!
+//! This is the top layer: the engine and the layers below it do not import from here.
 
 pub mod activity;
 pub(crate) mod admin;

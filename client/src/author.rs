@@ -1,4 +1,6 @@
 //! The user for whom a task works, whichever caller's rights its steps use. See CONSISTENCY.md, section 15.8.
+//!
+//! The author determines whom the change feed records. It does not pass to the tasks that a task spawns.
 
 use dfs_proto::Caller;
 use dfs_proto::msg::blame::{author_of, on_behalf};

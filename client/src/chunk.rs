@@ -1,4 +1,6 @@
-//! Reads and writes one chunk on its replicas. This layer knows nothing about files.
+//! Reads and writes one chunk on its replicas, and caches chunk data on the local disk.
+//!
+//! This layer knows nothing about files. It only appends to chunks, and verifies all data that it reads.
 
 pub(crate) mod append;
 mod busy_poll;

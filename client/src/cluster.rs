@@ -1,4 +1,7 @@
 //! Connections to the namenodes and datanodes, and the session.
+//!
+//! This is the lowest layer. It finds the leader and retries requests during an election. Mutations are numbered within
+//! the session, so a retry takes effect only once.
 
 mod check_in;
 mod contact;

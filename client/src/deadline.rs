@@ -1,4 +1,4 @@
-//! The time until which an operation retries.
+//! The time until which an operation retries. The operations of a `hard` client have no deadline.
 
 use std::time::Duration;
 
@@ -10,9 +10,9 @@ use crate::error::{Error, Result};
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Deadline {
-    /// `None`: for ever.
+    /// `None` means that there is no deadline.
     at: Option<Instant>,
-    /// From its beginning.
+    /// The total time that the deadline allowed.
     span: Duration,
 }
 
@@ -23,12 +23,12 @@ impl Deadline {
         Deadline { at: Some(Instant::now() + duration), span: duration }
     }
 
-    /// The same, from now: for work that gets on, if slowly.
+    /// A deadline of the same length that starts now, for work that is making slow progress.
     pub fn renewed(&self) -> Deadline {
         if self.at.is_some() { Deadline::after(self.span) } else { Deadline::NEVER }
     }
 
-    /// For one operation under these options.
+    /// The deadline of one operation under these options.
     pub fn of(options: &Options) -> Deadline {
         if options.hard { Deadline::NEVER } else { Deadline::after(options.op_deadline) }
     }

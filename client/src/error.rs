@@ -1,4 +1,6 @@
 //! The crate's error type, and its conversion to `errno` and `io::Error`.
+//!
+//! An error's kind alone determines its `errno`. Its message is for people, and can change between versions.
 
 use std::io;
 

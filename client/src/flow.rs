@@ -1,4 +1,6 @@
 //! Sizes a window by the rate and the latency of its transfers. Does no I/O.
+//!
+//! The window is a multiple of the bandwidth-delay product, so it grows while it limits the rate.
 
 use std::time::Duration;
 

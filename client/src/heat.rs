@@ -1,32 +1,35 @@
-//! When to get something ahead that costs as much as a few operations and spares many: while operations follow each
-//! other closely, and later if what was got had to be given up soon.
+//! Decides when to acquire something, such as a delegation or a journal, that costs a few operations and saves many.
+//! Does no I/O.
+//!
+//! It is worth acquiring after enough operations in a short time. That threshold doubles whenever the client has to
+//! give it up before it has paid off.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Operations count together that come within this time.
+/// The window within which operations are counted.
 const SPELL: Duration = Duration::from_secs(2);
 
-/// More are never wanted.
+/// The highest threshold.
 const WANTED_MAX: u32 = 4096;
 
 #[derive(Debug)]
 pub(crate) struct Heat {
     least: u32,
     wanted: u32,
-    /// Operations since the spell has begun.
+    /// The number of operations in the current window.
     count: u32,
     spell: Option<Instant>,
 }
 
 impl Heat {
-    /// `least`: so many operations within a spell are enough at first.
+    /// `least` is the initial threshold: the number of operations within one window.
     pub fn new(least: u32) -> Heat {
         Heat { least, wanted: least, count: 0, spell: None }
     }
 
-    /// One more operation. Whether it is worth while now.
+    /// Counts an operation. Returns whether the threshold is reached.
     pub fn rises(&mut self, now: Instant) -> bool {
         if self.spell.is_none_or(|spell| now.saturating_duration_since(spell) >= SPELL) {
             (self.count, self.spell) = (0, Some(now));
@@ -35,7 +38,8 @@ impl Heat {
         self.count >= self.wanted
     }
 
-    /// What was got is given up, and has spared so many operations. If these were few, more are wanted for the next.
+    /// Records that the acquired resource was given up after saving `spared` operations. If those were few, the
+    /// threshold rises.
     pub fn ended(&mut self, spared: u32) {
         let was_worth_it = spared >= 4 * self.wanted;
         self.wanted = if was_worth_it { self.least } else { (2 * self.wanted).min(WANTED_MAX) };

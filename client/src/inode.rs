@@ -1,4 +1,7 @@
-//! The state that the client keeps for one inode. This layer sends no requests.
+//! The state that the client keeps for one inode: dirty data, the extent map, prefetched blocks and write errors.
+//!
+//! All handles on an inode share one `FileState`. This layer sends no requests; `engine` does that and applies the
+//! replies here.
 
 pub(crate) mod allowance;
 pub(crate) mod content_hash;

@@ -1,4 +1,6 @@
 //! Tells a mount what would be lost if its process died now. See `fuse/RESTART.md`.
+//!
+//! A fact stays recorded for as long as its `Recorded` guard lives. Without a sink, nothing is recorded.
 
 use std::sync::{Arc, OnceLock};
 

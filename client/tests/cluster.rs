@@ -1,4 +1,4 @@
-//! The client against a cluster in memory that follows the real rules and fails when told to.
+//! Tests the client against an in-memory cluster that follows the real rules and can inject failures.
 //!
 //! The tests pause the clock, so that a busy machine cannot make a deadline or a lease expire.
 
@@ -49,7 +49,7 @@ fn name(text: &str) -> Name {
     Name::new(text).unwrap()
 }
 
-/// Bytes that differ from place to place.
+/// Test data whose bytes vary with their position.
 fn pattern(seed: u64, len: usize) -> Bytes {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut bytes = Vec::with_capacity(len + 8);
@@ -120,7 +120,7 @@ async fn what_is_not_stored_yet_in_a_private_directory_is_read_and_lent_without_
     assert_eq!(dfs.lend(&older, Duration::from_millis(100)), Duration::ZERO, "an answer that was overtaken");
     assert_eq!(cluster.namenode.asked.load(Ordering::SeqCst), asked);
 
-    // The commit sets the time of change, and the kernel believes the old one.
+    // The commit changes the ctime, and the kernel has cached the old one.
     drop(stored);
     file.sync().await.unwrap();
     let told = tokio::time::timeout(Duration::from_secs(20), taken_back.recv()).await;
@@ -129,12 +129,12 @@ async fn what_is_not_stored_yet_in_a_private_directory_is_read_and_lent_without_
     dfs.shutdown().await.unwrap();
 }
 
-/// A mount with names written behind.
+/// The options of a mount with write-behind.
 fn behind() -> Options {
     Options { remember: true, write_behind: true, ..Options::default() }
 }
 
-/// A private directory of root's, and a file in it that nobody has opened yet.
+/// Creates a delegated directory that root owns, and an unopened file in it.
 async fn private_file(dfs: &Dfs, mode: u16) -> InodeId {
     let options = MakeOptions::default();
     let made = dfs.make(&ROOT, InodeId::ROOT, &name("own"), NewNode::Directory, 0o755, options).await.unwrap();
@@ -189,12 +189,12 @@ async fn the_leader_is_asked_again_before_the_name_of_a_private_directory_is_for
     let (top, own) = (InodeId::ROOT, name("own"));
     let asked = || cluster.namenode.asked.load(Ordering::SeqCst);
     let asked_again = async {
-        // Until it is remembered.
+        // Repeat the look-up until the cache answers it.
         let mut before = asked();
         while dfs.lookup(&ROOT, top, &own).await.is_ok() && asked() != before {
             before = asked();
         }
-        // As by a kernel that would like to believe it for longer than this client may.
+        // Act like a kernel that wants a longer TTL than the client's cache lease allows.
         while asked() == before {
             let attr = dfs.lookup(&ROOT, top, &own).await.unwrap();
             dfs.lend_name(top, &own, &attr, LONG);
@@ -228,7 +228,7 @@ async fn files_that_a_user_may_not_open_are_not_in_the_way_of_those_opened_ahead
     assert!(asked.iter().all(|(_, _, refused)| !refused), "{asked:?}");
 }
 
-/// Returns when everybody may see a directory without asking for it.
+/// Waits until the directory is no longer delegated.
 async fn shared(cluster: &Cluster, directory: InodeId) {
     let shared = async {
         while cluster.namenode.is_private(directory) {
@@ -247,7 +247,8 @@ async fn directories_about_which_the_namenode_decides_are_everybodys_soon() {
     let given_up = dfs.lookup(&ROOT, top, &name("own")).await.unwrap().inode;
     dfs.rename(&ROOT, given_up, &file, top, &file, RenameMode::Replace).await.unwrap();
 
-    // All may do everything: version, then tag, permissions and nobody's number of each entry.
+    // An ACL that gives all users all permissions: its version, and then the tag, the permissions and the undefined ID
+    // of each entry.
     let entries = [1u16, 4, 32].iter().flat_map(|tag| [&tag.to_le_bytes()[..], &[7, 0], &[255; 4]].concat());
     let value = XattrValue::new([2, 0, 0, 0].into_iter().chain(entries).collect::<Vec<u8>>()).unwrap();
     let attribute = XattrName::new("system.posix_acl_default").unwrap();
@@ -269,12 +270,12 @@ async fn a_directory_that_is_not_shared_yet_can_be_asked_for_after_changes_of_le
     let (top, inode) = (InodeId::ROOT, private_file(&dfs, 0o644).await);
     let directory = dfs.lookup(&ROOT, top, &name("own")).await.unwrap().inode;
     dfs.make(&ROOT, directory, &name("other"), NewNode::File, 0o644, MakeOptions::default()).await.unwrap();
-    // While it has bytes that are not stored nobody is shown the directory unasked.
+    // While the directory has unstored data, the client returns its delegation only after a recall.
     cluster.datanodes.iter().for_each(|node| node.faults.lock().refuse_appends = true);
     dfs.open(&ROOT, inode, OpenMode::WRITE).await.unwrap().write(0, pattern(3, 5000)).await.unwrap();
     dfs.rename(&ROOT, directory, &name("other"), top, &name("other"), RenameMode::Replace).await.unwrap();
     for _ in 0..2 {
-        // With its sender goes the stream.
+        // Dropping the old sender ends the stream.
         recall = cluster.namenode.recalls();
         let watched = async {
             while !cluster.namenode.is_watched() {
@@ -298,7 +299,7 @@ async fn a_file_that_is_open_in_a_directory_that_is_given_up_is_known_to_be_open
     let (top, directory) = (InodeId::ROOT, dfs.lookup(&ROOT, InodeId::ROOT, &name("own")).await.unwrap().inode);
     dfs.make(&ROOT, directory, &name("other"), NewNode::File, 0o644, MakeOptions::default()).await.unwrap();
     dfs.rename(&ROOT, directory, &name("other"), top, &name("other"), RenameMode::Replace).await.unwrap();
-    // Whoever removes its name now leaves the file to this client.
+    // If another client removes the name now, the file stays for this client.
     assert_eq!(*cluster.namenode.announced.lock(), [open.inode()]);
     drop(open);
     dfs.shutdown().await.unwrap();
@@ -318,7 +319,7 @@ async fn nobody_waits_for_ever_for_a_mount_that_does() {
     recall.send(directory).unwrap();
     shared(&cluster, directory).await;
 
-    // Nothing is lost by that.
+    // No data is lost.
     cluster.datanodes.iter().for_each(|node| *node.faults.lock() = Faults::default());
     dfs.shutdown().await.unwrap();
     assert!(read_elsewhere(&cluster, "/own/file").await == bytes);
@@ -372,7 +373,7 @@ async fn an_open_that_could_not_be_proven_does_not_count_for_the_next_one() {
         let set = SetAttr { mode: Some(mode), ..SetAttr::default() };
         dfs.setattr(&ROOT, inode, set, None).await.unwrap();
     };
-    // Closed without a word of it: the namenode is asked when the writer may write no longer.
+    // The leader learns of this open only after the writer has closed the file and lost its write permission.
     drop(dfs.open(&writer, inode, OpenMode::WRITE).await.unwrap());
     set_mode(0o600).await;
     let file = dfs.open(&ROOT, inode, OpenMode::READ).await.unwrap();
@@ -401,11 +402,11 @@ async fn a_file_that_was_replaced_is_there_for_whoever_had_just_looked_it_up() {
         let options = MakeOptions::default();
         let new = dfs.make(&ROOT, own, &name("new"), NewNode::File, 0o644, options).await.unwrap().attr.inode;
         dfs.rename(&ROOT, own, &name("new"), own, &name("file"), RenameMode::Replace).await.unwrap();
-        // The kernel tells of the end of a descriptor some time after `close`.
+        // The kernel releases a descriptor some time after `close`.
         drop(writer);
         dfs.sync_names().await.unwrap();
         let read = async { dfs.open(&ROOT, inode, OpenMode::READ).await?.read(0, 9999).await }.await;
-        // It is kept for a second, which a busy machine may take for all this.
+        // The client keeps the file for a second, and a busy machine may take that long for these steps.
         if begun.elapsed() < Duration::from_secs(1) {
             assert!(read.unwrap() == bytes);
             break;
@@ -423,7 +424,7 @@ async fn bytes_of_a_private_directory_outlast_namenodes_that_do_not_answer() {
     let inode = private_file(&dfs, 0o644).await;
     dfs.sync_names().await.unwrap();
     let file = dfs.open(&ROOT, inode, OpenMode::WRITE).await.unwrap();
-    // One that makes the chunk known, so that only the grant is missing.
+    // This file allocates the chunk, so that only the grant is missing.
     let other = create(&dfs, "other").await;
     other.write(0, pattern(1, 5000)).await.unwrap();
     other.sync().await.unwrap();
@@ -595,7 +596,7 @@ async fn small_files_outlive_a_failing_fan_out() {
         file.write(0, pattern(i, 100 + i as usize * 7)).await.unwrap();
         files.push((text, file));
     }
-    // One commit is under way while the other files are stored, some of them twice only.
+    // One commit is in flight while the other files are stored, some of them with only two replicas.
     let held = cluster.namenode.commits.write().await;
     let release = async {
         let all: usize = (0..200).map(|i| 100 + i * 7).sum();
@@ -666,8 +667,7 @@ async fn with_two_of_three_datanodes_gone_a_flush_waits_and_then_fails() {
     assert!(read_elsewhere(&cluster, "/doomed").await == pattern(1, 1000));
 }
 
-/// Mutations that were put off until `enough` of them were, as the namenode saw them: number, and below which all were
-/// acknowledged.
+/// Waits until the namenode has refused `enough` mutations. Returns the number and the `acked_below` value of each.
 async fn put_off(cluster: &Cluster, enough: impl Fn(&[(u64, u64)]) -> bool) -> Vec<(u64, u64)> {
     let waiting = async {
         loop {
@@ -740,7 +740,7 @@ async fn bytes_that_a_failed_cut_has_dropped_are_told_by_the_next_sync() {
     assert_eq!(file.set_size(1000).await.map_err(|error| error.kind), Err(ErrorKind::Timeout));
     drop(held);
     let synced = async {
-        // Until the cluster answers again within the deadline.
+        // Wait until the cluster answers within the deadline again.
         while cluster.namenode.attr(file.inode()).size_bytes == 0 {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
@@ -765,7 +765,7 @@ async fn a_read_ends_where_the_file_does_that_another_client_has_cut() {
     for (len, cut_to) in [(6000, 0), (7000, 10), (8000, 5000)] {
         file.write(0, pattern(len, len as usize)).await.unwrap();
         file.flush().await.unwrap();
-        // From here on the reader knows how long it is, and not where its bytes are.
+        // From here on the reader knows the file's size, but not where its data is.
         assert_eq!(reader.getattr(&ROOT, file.inode()).await.unwrap().size_bytes, len);
         file.set_size(cut_to).await.unwrap();
         let read = seen.read(0, 9999).await.unwrap();
@@ -781,7 +781,7 @@ async fn a_flush_may_take_longer_than_the_deadline_as_long_as_bytes_move() {
     let cluster = Cluster::start(3).await;
     let deadline = std::time::Duration::from_millis(1000);
     let dfs = cluster.client_with(Options { op_deadline: deadline, ..Options::default() }).await;
-    // Half of the deadline for what is sent, and acknowledged, as one piece.
+    // Each piece that is sent and acknowledged as a unit takes half of the deadline.
     let takes = deadline / 128;
     cluster.datanodes.iter().for_each(|node| node.faults.lock().append_takes = takes);
     let bytes = pattern(9, 96 * (64 << 10));
@@ -800,7 +800,7 @@ async fn a_flush_may_take_longer_than_the_deadline_as_long_as_bytes_move() {
     }
 }
 
-/// Otherwise each fsync takes a round trip more than it need.
+/// Otherwise each `fsync` would take an unnecessary round trip.
 #[tokio::test(start_paused = true)]
 async fn a_sync_is_asked_for_before_its_bytes_are_acknowledged() {
     let cluster = Cluster::start(3).await;
@@ -840,7 +840,7 @@ async fn a_damaged_replica_is_passed_over_and_reported() {
     for node in &cluster.datanodes[..2] {
         node.faults.lock().corrupt_reads = true;
     }
-    // Each client draws whom it asks first: of forty, some begin with a damaged replica.
+    // Each client picks its first replica at random, so some of forty begin with a damaged one.
     for _ in 0..40 {
         let other = cluster.client().await;
         assert!(other.read_file(&ROOT, "/file").await.unwrap() == bytes);
@@ -863,7 +863,7 @@ async fn lost_bytes_are_an_error_and_never_zeros() {
     assert_eq!(other.read_file(&ROOT, "/file").await.unwrap_err().kind, ErrorKind::Corrupt);
 }
 
-/// Reads that all datanodes together were asked for.
+/// The number of reads that all datanodes together have received.
 fn reads(cluster: &Cluster) -> usize {
     cluster.datanodes.iter().map(|node| node.reads.lock().len()).sum()
 }
@@ -876,7 +876,7 @@ async fn bytes_that_every_replica_has_damaged_are_given_up_after_few_rounds() {
     for node in &cluster.datanodes {
         node.faults.lock().corrupt_reads = true;
     }
-    // With half a minute of time, in which there would be some forty rounds.
+    // The deadline of half a minute would allow about forty rounds.
     let other = cluster.client().await;
     assert_eq!(other.read_file(&ROOT, "/file").await.unwrap_err().kind, ErrorKind::Corrupt);
     assert!((6..=9).contains(&reads(&cluster)), "{} reads", reads(&cluster));
@@ -891,13 +891,13 @@ async fn small_reads_here_and_there_fetch_no_more_than_they_want_and_nothing_twi
     let inode = dfs.write_file(&ROOT, "/file", bytes.clone()).await.unwrap().inode;
     let file = cluster.client().await.open(&ROOT, inode, OpenMode::READ).await.unwrap();
     let (small, mib) = (4096, 1 << 20);
-    // A sequence, of which the second block is read ahead; then elsewhere, and back to that block.
+    // Read sequentially, so that the second block is prefetched. Then read elsewhere, and return to that block.
     let sequence = [(0, mib / 4), (mib / 4, mib / 4)];
     let scattered = [(12 * mib, small), (12 * mib + small, small), (mib, small), (mib + small, small)];
     for (at, len) in sequence.into_iter().chain(scattered) {
         assert!(file.read(at as u64, len).await.unwrap() == bytes[at..at + len]);
     }
-    // Where one datanode is slow another is asked for the same.
+    // A hedged read asks another datanode for the same range.
     let asked: BTreeSet<_> = cluster.datanodes.iter().flat_map(|node| node.reads.lock().clone()).collect();
     let asked: Vec<_> = asked.into_iter().map(|(_, at, len)| (at as usize, len as usize)).collect();
     assert_eq!(asked, [sequence[0], (0, mib), (mib, mib), scattered[0], scattered[1]]);
@@ -922,7 +922,7 @@ async fn small_files_in_order_are_prefetched_and_damage_to_one_fails_no_other() 
         unreadable
     };
     assert_eq!(unreadable().await, []);
-    // Where one datanode is slow another is asked for the same.
+    // A hedged read asks another datanode for the same range.
     let asked: BTreeSet<_> = cluster.datanodes.iter().flat_map(|node| node.reads.lock().clone()).collect();
     assert!(asked.len() < 40, "{asked:?}");
 
@@ -938,7 +938,7 @@ async fn a_slow_prefetch_leaves_time_to_read_the_file_itself() {
         dfs.write_file(&ROOT, &format!("/{number}"), pattern(number, len)).await.unwrap();
     }
     cluster.datanodes.iter().for_each(|node| node.faults.lock().read_byte_takes = Duration::from_micros(25));
-    // Forty times what one file takes, and too little for all of them.
+    // The deadline is forty times what one file takes, and too short for all of them.
     let other = cluster.client_with(Options { op_deadline: Duration::from_secs(5), ..Options::default() }).await;
     for number in 0..4 {
         assert!(other.read_file(&ROOT, &format!("/{number}")).await.unwrap() == pattern(number, len));
@@ -954,7 +954,7 @@ async fn what_lies_in_front_of_damage_and_behind_it_can_be_read() {
     let bytes = pattern(4, 400_000);
     let inode = dfs.write_file(&ROOT, "/file", bytes.clone()).await.unwrap().inode;
     let frame = 65_536;
-    // Each in another frame: together they have everything.
+    // Each replica is damaged in a different frame, so together they have all the data.
     for (number, node) in cluster.datanodes.iter().enumerate() {
         node.faults.lock().corrupt_at = vec![frame * number as u32, frame * (number as u32 + 1)];
     }
@@ -968,7 +968,7 @@ async fn what_lies_in_front_of_damage_and_behind_it_can_be_read() {
     assert!(file.read_front(1000, 390_000).await.unwrap() == bytes[1000..131_072]);
     assert_eq!(file.read_front(131_072, 10).await.unwrap_err().kind, ErrorKind::Corrupt);
     assert!(file.read(196_608, 200_000).await.unwrap() == bytes[196_608..396_608]);
-    // A sequence of reads, as of a program that copies the file: blocks are read ahead.
+    // Read sequentially, as a program that copies the file does, so that blocks are prefetched.
     let mut good = 0;
     for at in (0..400_000).step_by(10_000) {
         match file.read_front(at, 10_000).await {
@@ -1001,7 +1001,7 @@ async fn behind_a_chunks_lost_end_is_an_error_without_asking_and_nobodys_replica
         assert!(file.read_front(100, 199_000).await.unwrap() == bytes[100..65_536]);
         let asked = reads(&cluster);
         for (at, len) in [(65_536, 1), (100_000, 50_000), (199_999, 1)] {
-            // A handle of its own: one that goes on reading reads ahead, which begins in front of the end.
+            // Use a new handle, because a sequential one would prefetch from before the chunk's end.
             let file = client.open(&ROOT, inode, OpenMode::READ).await.unwrap();
             let error = file.read_front(at, len).await.unwrap_err();
             assert_eq!(error.kind, ErrorKind::Corrupt);
@@ -1062,7 +1062,7 @@ async fn a_leader_that_dies_without_a_word_is_left_before_the_attempt_at_it_ends
     {
         let mut group = cluster.namenode.group.lock();
         group.silent = Some(1);
-        // The follower believes in the dead leader when it is first asked.
+        // The follower still names the dead leader when it is first asked.
         group.elect_when_asked = Some(2);
     }
     let options = MakeOptions { exclusive: true, ..MakeOptions::default() };
@@ -1123,7 +1123,7 @@ async fn an_expired_session_costs_unsaved_bytes_once_and_clean_files_nothing() {
     dirty.write(0, pattern(2, 1000)).await.unwrap();
     cluster.namenode.expire(cluster.namenode.first_writer());
     assert_eq!(dirty.flush().await.unwrap_err().kind, ErrorKind::SessionExpired);
-    // Until a sync has said it.
+    // Calls fail until a sync has reported the error.
     assert_eq!(dirty.write(0, pattern(3, 1000)).await.unwrap_err().kind, ErrorKind::SessionExpired);
     assert_eq!(dirty.flush().await.unwrap_err().kind, ErrorKind::SessionExpired);
     assert_eq!(dirty.sync().await.unwrap_err().kind, ErrorKind::SessionExpired);
@@ -1147,7 +1147,7 @@ async fn a_descriptor_keeps_its_access_over_the_end_of_a_session() {
     let file = dfs.open(&owner, inode, OpenMode::READ_WRITE).await.unwrap();
     dfs.setattr(&owner, inode, SetAttr { mode: Some(0), ..SetAttr::default() }, None).await.unwrap();
     cluster.namenode.expire(cluster.namenode.first_writer());
-    // The client hears of it.
+    // This request lets the client learn of the expiry.
     dfs.lookup(&ROOT, InodeId::ROOT, &name("own")).await.unwrap();
     file.write(0, pattern(1, 1000)).await.unwrap();
     file.flush().await.unwrap();
@@ -1195,7 +1195,7 @@ async fn a_read_sets_an_old_atime_at_once_here_and_soon_elsewhere() {
     };
     tokio::time::timeout(std::time::Duration::from_secs(30), told).await.unwrap();
 
-    // What is set after the read stays, also if the read is told later.
+    // An atime that is set after the read stays, even if the read is reported later.
     file.read(0, 10).await.unwrap();
     reader.setattr(&ROOT, inode, set, None).await.unwrap();
     assert_eq!(reader.getattr(&ROOT, inode).await.unwrap().atime, old);

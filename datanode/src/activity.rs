@@ -1,4 +1,6 @@
-//! Counts the datanode's work, and reports it to each namenode beside the heartbeats.
+//! Counts the datanode's work, and reports it to each namenode after a heartbeat.
+//!
+//! At most one report to a namenode is in flight, and a report never delays a heartbeat.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +30,7 @@ impl Meter {
         *self.0.lock() += load;
     }
 
-    /// A disk operation that began at `began` and wrote `bytes`.
+    /// Records a disk operation that began at `began` and wrote `bytes`.
     pub fn wrote(&self, bytes: u64, began: Instant) {
         self.add(Load { written_bytes: bytes, ..Load::request(began.elapsed()) });
     }
@@ -45,7 +47,7 @@ fn report(node: &Node) -> DatanodeReport {
     }
 }
 
-/// The reports to one namenode.
+/// Sends the reports to one namenode.
 #[derive(Default)]
 pub struct Reporter {
     last: Option<DatanodeReport>,

@@ -1,4 +1,7 @@
-//! Asks the leader about requests that another datanode could have signed: its own reads, and those of restricted keys.
+//! Asks the leader to approve requests whose capabilities another datanode could have signed: the reads of datanodes,
+//! and the requests of restricted keys.
+//!
+//! Approvals are cached for `CACHE_TIME`, and the number of concurrent calls to each leader is limited.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -47,7 +50,7 @@ impl Approvals {
         *self.leaders[group.index()].borrow()
     }
 
-    /// Sends `request` to the leader of the chunk's group, unless that has approved it recently.
+    /// Sends `request` to the leader of the chunk's group, unless that leader has approved it recently.
     pub async fn require(&self, pool: &Pool, chunk: ChunkId, request: MetaRequest) -> Result<(), WireError> {
         let encoded = codec::encode(&(chunk, &request));
         let hash = blake3::hash(&encoded.map_err(|error| WireError::new(ErrorKind::Malformed, error.to_string()))?);
@@ -97,7 +100,7 @@ async fn ask(pool: &Pool, leader: Option<Target>, request: &MetaRequest) -> Opti
     }
 }
 
-/// For the kinds of read that no order needs.
+/// Guards the kinds of read that only clients need, because no order uses them.
 pub fn require_client(peer: &PeerIdentity) -> Result<(), WireError> {
     match peer.role {
         Role::Datanode => Err(refusals::wrong_role(peer.role, "this read")),

@@ -1,4 +1,7 @@
-//! Storage classes: tells the leader which volumes have which, and moves replicas between them on its order.
+//! Storage classes: reports the class of each volume to the leader, and moves replicas between volumes on its order.
+//!
+//! The datanode sends the labels again whenever they or the leader's term change. Sending them never delays a
+//! heartbeat.
 
 use std::sync::Arc;
 use std::time::Duration;

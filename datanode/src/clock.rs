@@ -1,9 +1,12 @@
-//! The wall clock, read in one place, and the leader's clock, against which the datanode checks it.
+//! The wall clock, which the datanode reads only here, and the leader's clock, against which the datanode checks it.
+//!
+//! If the two disagree, expiry uses the earlier time and signing uses the later one, so one wrong clock expires nothing
+//! early.
 
 use dfs_proto::Timestamp;
 use dfs_rpc::{Moment, since_1970};
 
-/// Clocks that differ by no more than this agree. It is far above the latency of a heartbeat.
+/// Two clocks agree if they differ by at most this much. The value is far above the latency of a heartbeat.
 const TOLERANCE_S: u64 = 30;
 
 pub fn now() -> Timestamp {
@@ -16,7 +19,7 @@ pub fn now_s() -> u64 {
     since_1970().as_secs()
 }
 
-/// The time in a reply of the leader, and when that arrived.
+/// The time in a reply of the leader, and the moment at which the reply arrived.
 #[derive(Clone, Copy)]
 pub struct LeaderClock {
     sent: Timestamp,
@@ -34,7 +37,7 @@ impl LeaderClock {
         own.min(self.read(own))
     }
 
-    /// The time from which a capability that this datanode signs must last.
+    /// The time from which the datanode counts the lifetime of a capability that it signs.
     pub fn latest(self) -> Timestamp {
         let own = now();
         own.max(self.read(own))

@@ -1,4 +1,7 @@
 //! Compresses sealed replicas in the background, one at a time, and reports the saving to the leader.
+//!
+//! Nothing is compressed until the volumes have been scanned and a leader has sent `compress-after`. The work yields to
+//! clients and to repair, unless the volume is short of space.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,13 +21,13 @@ use crate::node::Node;
 use crate::pacing::REST_FACTOR;
 use crate::store::StoreError;
 
-/// Between two reports, and between two passes.
+/// The time between two reports, and between two passes.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// The pause after a search through all replicas, as a multiple of its time.
+/// The pause after a search through all replicas, as a multiple of the search's duration.
 const SEARCH_PAUSE_FACTOR: u32 = 100;
 
-/// A replica whose compression has failed waits so long.
+/// The delay before a failed compression is retried.
 const RETRY: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
@@ -70,7 +73,7 @@ impl Waiting {
     }
 }
 
-/// The pause after a replica, as a multiple of its time.
+/// The pause after compressing a replica, as a multiple of the time that it took.
 fn pause_factor(is_short: bool, is_repairing: bool, serves_clients: bool) -> u32 {
     match (is_short, is_repairing) {
         (true, _) => 0,

@@ -1,4 +1,6 @@
-//! `datanode.toml`: plain data with units and bounds.
+//! The content of `datanode.toml`, with its defaults and bounds.
+//!
+//! Loading refuses unknown keys and values that are out of bounds, and makes relative paths absolute.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -18,19 +20,20 @@ use dfs_rpc::{Network, TlsFiles};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// Everything a datanode is told. Relative paths are taken from the folder of the file.
+/// A datanode's configuration. Relative paths are relative to the directory of the file.
 #[derive(Clone, Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// The number in this node's certificate.
+    /// The node ID in this datanode's certificate.
     pub node: NodeId,
-    /// For people, in logs.
+    /// A human-readable name, for logs.
     pub name: String,
     #[serde(deserialize_with = "from_text")]
     pub cluster: ClusterId,
-    /// The node's own folder: identity, lock, and what it knows of its volumes.
+    /// The datanode's own directory, which holds its identity, its lock and the register of its volumes.
     pub data_dir: PathBuf,
-    /// Folders that hold chunks, each normally on a disk of its own. Empty: `volume1` in `data_dir`.
+    /// The directories that hold chunks, each normally on its own disk. If the list is empty, the datanode uses
+    /// `volume1` in `data_dir`.
     #[serde(default)]
     pub volumes: Vec<PathBuf>,
     /// UDP address of the data plane.
@@ -39,36 +42,37 @@ pub struct Config {
     /// Deprecated. Has no effect: data travels between machines over QUIC.
     #[serde(default)]
     pub bulk_tcp: bool,
-    /// What others dial, where it is not `listen`.
+    /// The address that other nodes and clients connect to, if it differs from `listen`.
     #[serde(default, deserialize_with = "dfs_rpc::address::deserialize_optional")]
     pub advertise: Option<SocketAddr>,
-    /// What fails together with this node: its rack, or the room, or whatever a switch or a power strip is called.
-    /// Copies of a chunk go to different ones as far as there are any. Nodes without it are in one rack.
+    /// This datanode's failure domain: its rack, room, switch or power strip. The replicas of a chunk go to different
+    /// racks as far as there are enough. All datanodes without a rack count as one rack.
     #[serde(default)]
     pub rack: String,
     pub namenodes: Vec<NamenodeAddr>,
     pub tls: TlsFiles,
-    /// 100 to 10,000. Namenodes take a node for suspect after a few of these.
+    /// From 100 to 10,000. Namenodes suspect a datanode after a few intervals without a heartbeat.
     #[serde(default = "default::heartbeat_interval_ms")]
     pub heartbeat_interval_ms: u64,
-    /// Written bytes that nobody asked to sync are synced after at most this long, those of late replicas after some
-    /// ten seconds more. 100 to 60,000.
+    /// The longest time for which written bytes stay unsynced if no client asks for a sync. Lazily synced replicas may
+    /// take about ten seconds longer. From 100 to 60,000.
     #[serde(default = "default::sync_interval_ms")]
     pub sync_interval_ms: u64,
-    /// How long deleted chunks can be got back by hand. Less when room runs out.
+    /// How long an administrator can recover a deleted replica from the trash. The time is shorter when space runs out.
     #[serde(default = "default::trash_delay_s")]
     pub trash_delay_s: u64,
-    /// Left free on each volume, but never more than 5 % of it. Compactions may use it.
+    /// The space to leave free on each volume, capped at 5 % of the volume. Compactions may use it.
     #[serde(default = "default::reserve_bytes")]
     pub reserve_bytes: u64,
-    /// Chunks copied to this node at once, by order of the namenode. 1 to 16, or 0 for one per volume (2 to 16).
+    /// The number of chunks that this datanode copies in concurrently on the leader's orders. From 1 to 16, or 0 for
+    /// one per volume (2 to 16).
     #[serde(default)]
     pub copy_parallel: usize,
-    /// Every sealed replica is read and verified at least so often.
+    /// The datanode reads and verifies every sealed replica at least once in this period.
     #[serde(default = "default::scrub_period_s")]
     pub scrub_period_s: u64,
-    /// Refuse to start on folders that are absent or empty instead of making them: they were made by
-    /// `prepare`, so they must be there.
+    /// Refuses to start if a directory is missing or empty, instead of creating it. Set this when `prepare` has created
+    /// the directories.
     #[serde(default)]
     pub must_exist: bool,
     /// The storage class of each volume that the file lists.
@@ -83,7 +87,7 @@ pub struct Config {
     /// The top-level keys that begin with `http` or `slow`.
     #[serde(skip)]
     pub monitoring: Settings,
-    /// What its connections go over; a file does not say, and it is UDP.
+    /// The network that the datanode's connections use. A configuration file cannot set it, and always gives UDP.
     #[serde(skip)]
     pub network: Network,
 }
@@ -159,7 +163,7 @@ impl Config {
     /// Reads and checks `path`. An unknown key is an error.
     pub fn load(path: &Path) -> anyhow::Result<Config> {
         let text = dfs_rpc::config_file::read(path).with_context(|| format!("cannot read {}", path.display()))?;
-        // Absolute, so that what is noted about a volume does not depend on where the node is started.
+        // The path is absolute so that the register of volumes does not depend on the working directory.
         let path = std::path::absolute(path)?;
         let (base, place) =
             (path.parent().unwrap_or(Path::new("/")), || format!("invalid configuration in {}", path.display()));
@@ -174,7 +178,7 @@ impl Config {
         Ok(config)
     }
 
-    /// Refuses values out of their bounds.
+    /// Refuses values that are out of bounds.
     pub fn check(&self) -> anyhow::Result<()> {
         ensure!((100..=10_000).contains(&self.heartbeat_interval_ms), "heartbeat_interval_ms must be 100 to 10000");
         ensure!((100..=60_000).contains(&self.sync_interval_ms), "sync_interval_ms must be 100 to 60000");
@@ -203,7 +207,7 @@ impl Config {
         PeerIdentity { cluster: self.cluster, role: Role::Datanode, id: self.node }
     }
 
-    /// The folders that hold chunks.
+    /// The directories that hold chunks.
     pub fn volume_dirs(&self) -> Vec<PathBuf> {
         if self.volumes.is_empty() { vec![self.default_volume()] } else { self.volumes.clone() }
     }

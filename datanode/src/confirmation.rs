@@ -1,4 +1,6 @@
-//! The datanode's copy of the keys that work after a restore. `client/backup/FORMAT.md`, section 5.
+//! The datanode's copy of the list of keys that work after a restore. See `client/backup/FORMAT.md`, section 5.
+//!
+//! The leader's list takes precedence. The copy is stored in the data directory, and applies while no leader responds.
 
 use std::io;
 use std::path::Path;

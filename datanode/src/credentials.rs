@@ -1,4 +1,7 @@
 //! The revocation list and this node's new roots and certificate, which the datanode fetches from the leader.
+//!
+//! The revocation list only grows. It is stored on disk, so it also applies after a restart before a leader has
+//! answered.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -25,10 +28,10 @@ pub const CALL_DEADLINE: Duration = Duration::from_secs(3);
 const UNKNOWN_DIGEST: u64 = 1;
 
 pub struct Revocations {
-    /// One ID a line, so that the list holds after a restart before a leader has answered.
+    /// The file has one ID per line. It keeps the list in force after a restart, until a leader has answered.
     path: PathBuf,
     ids: RwLock<BTreeSet<NodeId>>,
-    /// What the leader sent with the last list.
+    /// The digest that the leader sent with the last list.
     digest: AtomicU64,
     /// When the last refresh began. Locked while one runs.
     refreshed: Mutex<Option<Instant>>,
@@ -82,7 +85,7 @@ pub async fn report_revocations(node: &Node, leader: &Connection) -> Result<(), 
     call_namenode(leader, &MetaRequest::KnownRevocations(ids), CALL_DEADLINE).await.map(drop)
 }
 
-/// Asks the leader for news, unless the node has done so a moment ago.
+/// Fetches changes from the leader, unless the last refresh was very recent.
 pub async fn refresh(node: &Node, leader: &Connection) {
     let Ok(mut refreshed) = node.revocations.refreshed.try_lock() else { return };
     if refreshed.is_some_and(|at| at.elapsed() < REFRESH_EVERY) {

@@ -1,5 +1,7 @@
-//! Empties volumes that are to go out of use: replica by replica to another volume of this node, or, where none has
-//! room, by asking the leader to have them elsewhere.
+//! Empties the volumes that are being drained, and then retires them.
+//!
+//! The datanode moves one sealed replica at a time to another of its volumes. If none has space, it asks the leader to
+//! place the replica on another datanode. Nothing happens before the volumes have been scanned.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,20 +17,20 @@ use crate::node::Node;
 use crate::orders::rest;
 use crate::store::{Moved, State};
 
-/// How often draining volumes are looked for.
+/// How often the datanode checks for draining volumes.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// The leader is told again, as often as it forgets.
+/// How often a request to the leader is repeated, because the leader can forget it.
 const REPEAT: Duration = Duration::from_secs(60);
 
-/// Replicas that the leader is asked to have elsewhere at a time: well below what may wait to be told
-/// (`heartbeat::Outcomes`). The next ones follow as these go.
+/// The most replicas that the leader is asked to move at a time. This is well below the capacity of
+/// `heartbeat::Outcomes`. More are requested as these leave.
 const UNWANTED_MAX: usize = 1024;
 
-/// How fast replicas are moved: as fast as two disks go beside their service.
+/// The rate at which replicas move. Two disks can sustain it while they serve clients.
 pub const BYTES_PER_S: u64 = 128 << 20;
 
-/// Empties what is to be emptied until `stop`.
+/// Empties the draining volumes until `stop`.
 pub async fn run(node: Arc<Node>, stop: CancellationToken) {
     let mut told = HashMap::new();
     loop {
@@ -36,7 +38,7 @@ pub async fn run(node: Arc<Node>, stop: CancellationToken) {
             () = stop.cancelled() => return,
             () = tokio::time::sleep(LOOK) => {}
         }
-        // Before the scan is over an empty table says nothing about a volume.
+        // Until the scan has finished, an empty table does not mean that a volume is empty.
         if node.store.is_scanned() {
             tokio::select! {
                 () = stop.cancelled() => return,
@@ -59,7 +61,8 @@ async fn step(node: &Arc<Node>, told: &mut HashMap<ChunkId, Instant>) {
         let mut no_room = false;
         for chunk in chunks {
             if let Some(replica) = node.store.get(chunk).filter(|replica| replica.state != State::Sealed) {
-                // A damaged one goes by the leader's order. A writer goes on in another chunk, on another volume.
+                // The leader orders the deletion of a damaged replica. The writer of an open one continues in a new
+                // chunk on another volume.
                 node.store.end_appends(chunk, replica.epoch);
                 continue;
             }
@@ -89,7 +92,7 @@ async fn step(node: &Arc<Node>, told: &mut HashMap<ChunkId, Instant>) {
     }
 }
 
-/// Asks the leader to have a replica elsewhere, unless it was asked lately.
+/// Asks the leader to place a replica on another datanode, unless it was asked recently.
 fn unwanted(node: &Node, chunk: ChunkId, told: &mut HashMap<ChunkId, Instant>) {
     if told.contains_key(&chunk) || told.len() >= UNWANTED_MAX {
         return;

@@ -1,8 +1,9 @@
-//! Makes a replica here out of pieces of other chunks, on the namenode's order.
+//! Compaction: builds a new replica from pieces of other chunks, on the leader's order.
 //!
-//! The bytes are read from this node's own replicas, or from others' where there is none that is good. Each frame of a
-//! source is verified, and then its bytes get new frames with digests for their new place. In between nothing vouches
-//! for them but this process; so every node that makes the chunk tells a hash of all of it, and the namenode compares.
+//! The datanode reads its own replicas, or those of other datanodes if it has no intact one. It verifies each source
+//! frame, and then puts the bytes into new frames with digests for their new position. No checksum protects the bytes
+//! between those two steps, so every datanode that builds the chunk reports a hash of all of it, and the leader
+//! compares the hashes.
 
 mod framing;
 pub mod runs;
@@ -26,9 +27,9 @@ use crate::store::{Incoming, Reader, Store, StoreError};
 use framing::{Framer, Part};
 use runs::{Cut, Placed, Run, Runs, in_order};
 
-/// Runs that are asked of other nodes at once: where pieces are small, it is the round trips that take the time. With
-/// the frames that reach over their ends they take 3 MiB of memory, beside a batch of 1 MiB that is read and one that
-/// is written.
+/// The number of runs that are fetched from other datanodes concurrently. With small pieces, round trips dominate the
+/// time. These runs and the frames that overlap their ends take 3 MiB of memory, in addition to the 1 MiB batch being
+/// read and the one being written.
 const FETCHES_AT_ONCE: usize = 8;
 
 pub struct GatherOrder {
@@ -38,7 +39,8 @@ pub struct GatherOrder {
     pub sources: Vec<GatherSource>,
 }
 
-/// Carries out a gather order: a verified, synced replica here and a hash of its bytes, or the reason why not.
+/// Executes a compaction order. The outcome has the hash of the verified and synced replica, or the reason for the
+/// failure.
 pub async fn gather(node: &Arc<Node>, order: GatherOrder, mut pacer: Pacer<'_>) -> Outcome {
     let GatherOrder { chunk, epoch, .. } = order;
     match make(node, order, &mut pacer).await {
@@ -50,7 +52,7 @@ pub async fn gather(node: &Arc<Node>, order: GatherOrder, mut pacer: Pacer<'_>) 
     }
 }
 
-/// The replica's length in bytes, if the order makes sense.
+/// The replica's length in bytes, if the order is valid.
 fn length(order: &GatherOrder) -> Result<u32, String> {
     let malformed = |what: &str| Err(format!("malformed compaction command: {what}"));
     if order.pieces.is_empty() || order.pieces.len() > GATHER_PIECES_MAX {
@@ -75,7 +77,7 @@ fn length(order: &GatherOrder) -> Result<u32, String> {
     }
 }
 
-/// Makes the replica, unless it is here. The hash of its bytes.
+/// Builds the replica unless it already exists, and returns the hash of its bytes.
 async fn make(node: &Arc<Node>, order: GatherOrder, pacer: &mut Pacer<'_>) -> Result<u64, String> {
     let (chunk, epoch, len) = (order.chunk, order.epoch, length(&order)?);
     match already_here(node, &order, len, pacer).await {
@@ -91,7 +93,8 @@ async fn make(node: &Arc<Node>, order: GatherOrder, pacer: &mut Pacer<'_>) -> Re
     let mut runs = Runs::new(&order.pieces);
     let mut parts = read(node, &sources, runs.next_batch()).await?;
     while !parts.is_empty() {
-        // One batch is written while the next is read. Both end before a failure is told: then nothing is left behind.
+        // One batch is written while the next is read. Both finish before a failure is reported, so that no file is
+        // left behind.
         let next = read(node, &sources, runs.next_batch());
         let (written, read) = tokio::join!(write(node, making, parts), next);
         (making, parts) = (written?, read?);
@@ -104,11 +107,11 @@ async fn make(node: &Arc<Node>, order: GatherOrder, pacer: &mut Pacer<'_>) -> Re
     Ok(short_hash(&hasher))
 }
 
-/// A replica that is being made.
+/// A replica that is being built.
 struct Making {
     incoming: Incoming,
     framer: Framer,
-    /// Of all bytes so far.
+    /// The hash of all bytes so far.
     hasher: blake3::Hasher,
 }
 
@@ -125,15 +128,15 @@ async fn write(node: &Arc<Node>, mut making: Making, parts: Vec<Part>) -> Result
     written.await.and_then(|written| written).map_err(|error: StoreError| error.to_string())
 }
 
-/// First eight bytes, little-endian.
+/// The first eight bytes of the hash, in little-endian order.
 pub fn short_hash(hasher: &blake3::Hasher) -> u64 {
     u64::from_le_bytes(*hasher.finalize().as_bytes().first_chunk().expect("a hash has 32 bytes"))
 }
 
-/// The hash of the very replica, if it is here. All of it is read and verified again.
+/// The hash of the ordered replica, if this datanode already has it. The whole replica is read and verified again.
 ///
 /// # Errors
-/// It is here, and not good.
+/// Fails if the replica exists but is not intact.
 async fn already_here(
     node: &Arc<Node>,
     order: &GatherOrder,
@@ -164,12 +167,12 @@ struct Rereading {
     chunk: ChunkId,
     reader: Reader,
     hasher: blake3::Hasher,
-    /// Bytes from the start that were read and matched.
+    /// The length of the prefix that has been read and verified.
     have: u32,
 }
 
 impl Rereading {
-    /// Reads about a mebibyte more; whether there is more to do.
+    /// Reads about 1 MiB more, and returns whether any bytes remain.
     fn step(&mut self) -> Result<bool, StoreError> {
         let chunk = self.chunk;
         let Some(batch) = self.reader.next_batch()? else { return Ok(false) };
@@ -187,7 +190,7 @@ impl Rereading {
     }
 }
 
-/// Where the bytes come from, and what came to be known of that on the way.
+/// The source chunks, and the failures seen so far while reading them.
 struct Sources {
     list: Vec<GatherSource>,
     known: Mutex<Known>,
@@ -195,12 +198,13 @@ struct Sources {
 
 #[derive(Default)]
 struct Known {
-    /// Nodes that did not answer, and why. They are not asked again, which would cost a deadline for each run.
+    /// The datanodes that did not answer, with the reason. They are not asked again, because each run would wait for a
+    /// timeout.
     silent: BTreeMap<NodeId, String>,
-    /// Replicas, by source and node, that have failed for a run. For another run they may be the good ones, but the
-    /// others are asked first.
+    /// The replicas, by source and datanode, that have failed for a run. They may be intact for another run, so they
+    /// are still tried, but last.
     failed: BTreeSet<(usize, NodeId)>,
-    /// Sources of which the node's own replica is to be verified.
+    /// The sources whose local replica needs verification.
     suspected: BTreeSet<usize>,
 }
 
@@ -222,7 +226,7 @@ impl Sources {
         let mut known = self.known.lock();
         match error {
             SourceError::Here(_) => {}
-            // It answers, if not about this chunk.
+            // The datanode responds, although it cannot serve this chunk.
             SourceError::Bad(_) | SourceError::Away(RpcError::Refused(_)) => {
                 known.failed.insert((source, node));
             }
@@ -232,8 +236,8 @@ impl Sources {
         }
     }
 
-    /// Has the node's own replica of a source verified as a whole if it could not be read for its own fault; what is
-    /// found is reported.
+    /// Schedules a full verification of the local replica of a source if the read error points to that replica. The
+    /// verification reports any damage.
     fn suspect(&self, node: &Node, source: usize, error: &StoreError) {
         use StoreError::{Damaged, NotContiguous, WrongDigest};
         let damaged = matches!(error, Damaged { .. } | NotContiguous { .. } | WrongDigest { .. });
@@ -244,16 +248,16 @@ impl Sources {
     }
 }
 
-/// Reads runs, from the replicas here in one go, and what these do not give from other nodes. The parts of all runs, in
-/// order.
+/// Reads a batch of runs from the local replicas in one call, and fetches the rest from other datanodes. Returns the
+/// parts of all runs, in order.
 ///
 /// # Errors
-/// The reason why a run cannot be had from anywhere.
+/// Returns the reason why no replica could supply a run.
 async fn read(node: &Arc<Node>, sources: &Arc<Sources>, batch: Vec<Run>) -> Result<Vec<Part>, String> {
     let own = sources.clone();
     let here = node.store.blocking(move |store| read_here(store, &own.list, batch));
     let mut parts = Vec::new();
-    // Dropped, it ends what is under way.
+    // Dropping the set cancels the fetches in progress.
     let mut fetches = JoinSet::new();
     for (run, found) in here.await.map_err(|error| error.to_string())? {
         match found {
@@ -273,7 +277,7 @@ async fn read(node: &Arc<Node>, sources: &Arc<Sources>, batch: Vec<Run>) -> Resu
     Ok(in_order(parts))
 }
 
-/// Waits for the next fetch that ends, and adds its parts.
+/// Waits for the next fetch to finish, and adds its parts.
 async fn keep_next(fetches: &mut JoinSet<Result<Vec<Placed>, String>>, parts: &mut Vec<Placed>) -> Result<(), String> {
     if let Some(fetched) = fetches.join_next().await {
         parts.extend(fetched.map_err(|error| error.to_string())??);
@@ -313,7 +317,7 @@ pub fn read_here(store: &Store, sources: &[GatherSource], batch: Vec<Run>) -> Ve
     found
 }
 
-/// Reads a run from other nodes' replicas, one after the other until one has it whole. `here` is why this node has not.
+/// Tries the replicas on other datanodes in turn until one supplies the whole run. `here` is why the local read failed.
 async fn fetch(node: Arc<Node>, sources: Arc<Sources>, run: Run, here: StoreError) -> Result<Vec<Placed>, String> {
     let mut reasons = Vec::new();
     for replica in sources.in_turn(run.source, node.id()) {
@@ -344,7 +348,7 @@ async fn fetch_from(
     let &GatherSource { chunk, epoch, ref capability, .. } = source;
     let wanted = Wanted { chunk, epoch, offset: run.offset(), len: run.span(), capability };
     let mut recv = source::request(node, &wanted, replica).await?;
-    // One call has room for a run with the frames that reach over its ends.
+    // One call can receive a whole run, including the frames that overlap its ends.
     let (frames, end) = source::receive_frames(&mut recv).await;
     let mut cut = Cut::new(chunk, run);
     let cutting = node.store.blocking(move |_| {

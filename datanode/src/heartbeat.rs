@@ -1,5 +1,6 @@
-//! Heartbeats to every namenode, one task each, so that one that is dead delays none. Only the leader
-//! answers with orders, keys, and the shards it wants to hear about in full.
+//! Sends heartbeats to every namenode. Each namenode has its own task, so a dead one does not delay the others.
+//!
+//! Only the leader replies with orders, capability keys and the shards for which it wants a full report.
 
 mod forming;
 pub mod group;
@@ -35,28 +36,28 @@ pub use outcomes::GroupOutcomes;
 pub use sharing::Sharing;
 use skew::Samples;
 
-/// For the answer to a heartbeat or a page of a report.
+/// The deadline for the reply to a heartbeat or to a page of a report.
 const CALL_DEADLINE: Duration = Duration::from_secs(3);
 
-/// For saying goodbye: the namenodes notice a silent node without it.
+/// The deadline for the last heartbeat at shutdown. If that is lost, the namenodes still notice the datanode's silence.
 const FAREWELL_DEADLINE: Duration = Duration::from_secs(1);
 
-/// Unsealed replicas named in each heartbeat: 4096 of 21 bytes. Of more the rest waits until some are sealed.
+/// The most unsealed replicas in one heartbeat, at 21 bytes each. Any others wait until some of these are sealed.
 const UNSEALED_MAX: usize = 4096;
 
-/// Least time between two heartbeats to the leader, however much there is to tell and to be told.
+/// The minimum time between two heartbeats to the leader, even if outcomes or orders are waiting.
 const GAP: Duration = Duration::from_millis(50);
 
-/// Least time between two exchanges of promised space with a namenode.
+/// The minimum time between two exchanges of promised space with a namenode.
 const SHARE_GAP: Duration = Duration::from_millis(500);
 
-/// Least time between two reports of path checks to a namenode.
+/// The minimum time between two reports of path checks to a namenode.
 const PATHS_GAP: Duration = Duration::from_millis(500);
 
-/// For the answer to `AwaitOrders`: the leader gives one after ten seconds at the latest.
+/// The deadline for the reply to `AwaitOrders`. The leader replies within ten seconds.
 const AWAIT_DEADLINE: Duration = Duration::from_secs(15);
 
-/// Sends heartbeats to one namenode until `stop`, and then one more that says so.
+/// Sends heartbeats to one namenode until `stop`, and then a last one that announces the shutdown.
 pub async fn run(node: Arc<Node>, namenode: NamenodeAddr, stop: CancellationToken) {
     let mut link = Link::new(node.clone(), &namenode);
     loop {
@@ -74,7 +75,7 @@ pub async fn run(node: Arc<Node>, namenode: NamenodeAddr, stop: CancellationToke
     }
 }
 
-/// One namenode, as seen from here.
+/// The state of the heartbeats to one namenode.
 struct Link {
     node: Arc<Node>,
     name: String,
@@ -85,7 +86,8 @@ struct Link {
     shared: Option<Instant>,
     /// When it last got the results of the path checks.
     reported_paths: Option<Instant>,
-    /// Where the configuration says that it is, if that is elsewhere: what the group says of itself may be older.
+    /// The namenode's address in the configuration, if that differs. The address that the group reports may be out of
+    /// date.
     configured: Option<SocketAddr>,
     /// Whether the last heartbeat was answered.
     reached: bool,
@@ -96,15 +98,15 @@ struct Link {
     clocks: Samples,
     activity: Reporter,
     classes: Announcer,
-    /// The shard reports under way, at most one batch of them: a heartbeat does not wait for them.
+    /// The batch of shard reports in progress, if any. Heartbeats do not wait for it.
     reporting: Option<AbortOnDropHandle<()>>,
-    /// Heartbeats that a leader has answered here.
+    /// The number of heartbeats that this namenode has answered as the leader.
     obeyed: u32,
     /// Whether the last answer was a leader's.
     leads: bool,
-    /// Whether the last heartbeat said that the volumes have been read.
+    /// Whether the last heartbeat reported that the volumes have been scanned.
     scanned: bool,
-    /// The leader's word that it has orders, waited for.
+    /// The pending call through which the leader signals that it has orders.
     awaiting: Option<AbortOnDropHandle<Result<MetaReply, RpcError>>>,
 }
 
@@ -137,7 +139,7 @@ impl Link {
         }
     }
 
-    /// Sends one heartbeat and does what the answer says.
+    /// Sends one heartbeat and acts on the reply.
     async fn beat(&mut self) {
         let result = self.send().await;
         self.log_reachability(result.as_ref().err());
@@ -147,7 +149,7 @@ impl Link {
             Ok((connection, reply, carried)) if reply.leading => self.obey(connection, reply, carried),
             Ok((connection, ..)) => self.ask_a_follower(connection),
             Err(error) => {
-                // The connection may be to a process that is gone: dial anew next time.
+                // The peer process may be gone, so the next heartbeat reconnects.
                 if matches!(error, RpcError::Timeout(_)) {
                     self.node.pool.forget(&self.target);
                 }
@@ -183,9 +185,10 @@ impl Link {
         self.reached = error.is_none();
     }
 
-    /// Waits until the next heartbeat is due: an interval behind the last one, as there is nothing to make up for after a
-    /// namenode was slow. The leader gets it sooner if it has orders, or waits for what became of one or for what is on the
-    /// disks: with a second for each way they would rest most of the time while chunks are copied.
+    /// Waits until the next heartbeat is due. The interval counts from the end of the last one, because there is no
+    /// need to catch up after a slow reply. The leader gets the heartbeat sooner if it has orders, or if it is waiting
+    /// for an outcome or for the scan. Otherwise each order and each outcome would wait up to an interval, and the
+    /// disks would be mostly idle during a repair.
     async fn rest(&mut self) {
         let due = Instant::now() + Duration::from_millis(self.node.config.heartbeat_interval_ms);
         if !self.leads {
@@ -200,7 +203,7 @@ impl Link {
         }
     }
 
-    /// Does what the leader says. `carried` tells which outcomes it has taken in.
+    /// Acts on the leader's reply. `carried` is the number of the last outcome that the leader has received.
     fn obey(&mut self, connection: Connection, reply: HeartbeatReply, carried: u64) {
         let node = &self.node;
         if !node.follow(self.group, reply.term, reply.keys, reply.sent) {
@@ -271,8 +274,8 @@ impl Link {
         }
     }
 
-    /// A namenode that came while nobody told this node of it may lead: then no leader answers here, and only those
-    /// that follow it can say who it is.
+    /// Asks a follower for the group's members if no leader has answered recently. The leader may be a namenode that
+    /// joined without this datanode learning of it, and then only its followers can name it.
     fn ask_a_follower(&self, connection: Connection) {
         let patience = Duration::from_millis(self.node.config.heartbeat_interval_ms) * group::BEATS;
         if self.node.is_unled_for(self.group, patience) {
@@ -281,17 +284,18 @@ impl Link {
         }
     }
 
-    /// Sends one heartbeat; the answer, and the number of the last outcome that went along.
+    /// Sends one heartbeat. Returns the reply, and the number of the last outcome in the heartbeat.
     async fn send(&mut self) -> Result<(Connection, HeartbeatReply, u64), RpcError> {
         let connection = self.node.pool.get(&self.target).await?;
         let may_obey = self.forming.run(&self.node, &connection).await?;
-        // A leader learns its share before it learns of free space, and a restored leader the groups before the replicas.
+        // A leader must learn its share before it learns of free space, and a restored leader must learn of the groups
+        // before it learns of the replicas.
         if may_obey && self.node.sharing.has_several_groups() && self.shared.is_none_or(|at| at.elapsed() >= SHARE_GAP)
         {
             sharing::exchange(&self.node, &connection).await?;
             self.shared = Some(Instant::now());
         }
-        // First, so that a namenode never counts a datanode as live before a check.
+        // This precedes the heartbeat, so that a namenode never counts a datanode as live before a check.
         if self.reported_paths.is_none_or(|at| at.elapsed() >= PATHS_GAP) || !self.reached {
             crate::reachability::exchange(&self.node, &connection, CALL_DEADLINE).await?;
             self.reported_paths = Some(Instant::now());
@@ -311,7 +315,7 @@ impl Link {
                 self.clocks.add(sent, reply.received, reply.sent, clock::now());
                 // The cluster may have been formed since the check, and its leader now places chunks on this datanode.
                 let leading = reply.leading && (may_obey || self.forming.run(&self.node, &connection).await?);
-                // Before the replica reports, for which `dfs safe-mode wait` waits.
+                // This precedes the replica reports, for which `dfs safe-mode wait` waits.
                 if leading && self.told_revocations != Some(reply.term) {
                     crate::credentials::report_revocations(&self.node, &connection).await?;
                     if self.group.is_first() {
@@ -328,12 +332,12 @@ impl Link {
 }
 
 async fn scan_ended(node: &Node) {
-    // It fails only without a sender, and that is the node's.
+    // This fails only if the sender is dropped, and the node owns the sender.
     let _ = node.scanned.subscribe().wait_for(|scanned| *scanned).await;
 }
 
-/// Waits until the leader has answered. What went wrong says nothing about orders, and it is asked again behind the next
-/// heartbeat.
+/// Waits until the leader signals that it has orders. After an error this never returns, because an error says nothing
+/// about orders. The datanode repeats the call after the next heartbeat.
 async fn answered(awaiting: &mut Option<AbortOnDropHandle<Result<MetaReply, RpcError>>>) {
     if let Some(answer) = awaiting {
         let answer = answer.await;
@@ -345,9 +349,9 @@ async fn answered(awaiting: &mut Option<AbortOnDropHandle<Result<MetaReply, RpcE
     std::future::pending().await
 }
 
-/// How the node stands, and the number of the last outcome in it.
+/// Builds a heartbeat, and returns it with the number of the last outcome in it.
 fn compose(node: &Node, group: GroupId, skew: Option<Skew>) -> (Heartbeat, u64) {
-    // Asked first: digests that are complete now were complete for every line below.
+    // Read this first: if the scan has finished now, everything that is read below is complete.
     let scanned = node.store.is_scanned();
     let (outcomes, carried) = node.outcomes.of(group).pending();
     let heartbeat = Heartbeat {
@@ -369,12 +373,12 @@ fn compose(node: &Node, group: GroupId, skew: Option<Skew>) -> (Heartbeat, u64) 
     (heartbeat, carried)
 }
 
-/// Sends what the node has in each of the shards.
+/// Sends the list of replicas in each of the shards.
 async fn report(node: &Node, connection: &Connection, shards: &[u16]) -> Result<(), RpcError> {
     let only = reported(node, GroupId::of_namenode(connection.peer().id));
     for shard in shards {
         let Some(view) = node.store.shard(only, usize::from(*shard)) else { continue };
-        // An empty shard is a page as well: it says that nothing is there.
+        // An empty shard also gets a page, which tells the leader that it has no replicas.
         let pages = view.replicas.len().div_ceil(SHARD_PAGE_MAX).max(1);
         for page in 0..pages {
             let from = page * SHARD_PAGE_MAX;
@@ -392,7 +396,8 @@ async fn report(node: &Node, connection: &Connection, shards: &[u16]) -> Result<
     Ok(())
 }
 
-/// The group whose replicas a namenode of `group` hears of. `None` means all, and occurs only in a simulation.
+/// The group whose replicas are reported to a namenode of `group`. `None` means all groups, and occurs only in a
+/// simulation.
 fn reported(node: &Node, group: GroupId) -> Option<GroupId> {
     DeletionGuard::Reports.is_on(&node.config.network).then_some(group)
 }

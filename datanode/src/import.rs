@@ -1,4 +1,7 @@
 //! Writes the replicas of a full backup into a stopped datanode.
+//!
+//! The volumes must be usable, and may hold only replicas with the import's epoch. Each chunk arrives in order, and
+//! becomes a replica only when it is complete and synced.
 
 use anyhow::{Context, bail, ensure};
 use bytes::Bytes;
@@ -7,7 +10,7 @@ use dfs_proto::{ChunkId, Epoch, FrameHeader};
 use crate::config::Config;
 use crate::store::{Incoming, Store, forget_unused_default_volume};
 
-/// As clients cut large writes.
+/// The frame size that clients use for large writes.
 const FRAME_BYTES: usize = 16 << 10;
 const FRAMES_PER_WRITE: usize = 64;
 

@@ -1,14 +1,13 @@
-//! A datanode: keeps chunk replicas with checksums, serves them over QUIC, and does what the leading
-//! namenode orders.
+//! A datanode stores checksummed replicas of chunks, serves them over QUIC, and executes the leader's orders.
 //!
-//! * `store`: files, crash rules, the table of what is where. Blocks; knows no network.
-//! * `serve`: the data plane, reads and append streams.
-//! * `heartbeat`: tells every namenode how the node stands, and hears the leader.
-//! * `orders`, `replicate`, `gather`: what the leader orders, carried out; `source` is how they read of other nodes.
+//! * `store`: chunk files, crash recovery and the table of replicas. It blocks, and does not use the network.
+//! * `serve`: the data plane, with reads and append streams.
+//! * `heartbeat`: reports the datanode's state to every namenode, and receives the leader's orders.
+//! * `orders`, `replicate`, `gather`: execute those orders. They read from other datanodes through `source`.
 //! * `stripe`: parity, verification and rebuilding of erasure-coded stripes.
-//! * `scrub`, `upkeep`, `drain`, `compression`: background work; `pacing` lets it yield to clients.
+//! * `scrub`, `upkeep`, `drain`, `compression`: background work, which `pacing` makes yield to clients.
 //!
-//! The formats on disk are drawn in `FORMAT.md`.
+//! `FORMAT.md` specifies the formats on disk.
 
 mod activity;
 mod approvals;

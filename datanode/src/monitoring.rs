@@ -1,4 +1,7 @@
 //! The datanode's readiness, and the state that it reports at each scrape.
+//!
+//! A datanode is ready if it has scanned its volumes, has a usable one, hears from the leader of group 0 and is not
+//! stopping.
 
 pub mod events;
 

@@ -1,4 +1,7 @@
-//! What the parts of a running datanode share.
+//! `Node`, the state that all tasks of a running datanode share.
+//!
+//! It includes the term, the capability keys and the clock of each metadata group's leader. The datanode ignores a
+//! leader with an older term, unless the newer leader has been silent for `TERM_MEMORY`.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -34,22 +37,22 @@ use crate::serve::door::Door;
 use crate::store::Store;
 use crate::stripe::Prefetched;
 
-/// Append streams at once. Each holds the bytes of its window (`serve/window.rs`), and one file handle.
+/// The most concurrent append streams. Each holds the bytes of its window (`serve/window.rs`) and one file descriptor.
 pub const APPEND_STREAMS_MAX: usize = 256;
 
-/// Bytes that their windows may borrow, all together.
+/// The total number of bytes that the windows of all append streams may borrow.
 const APPEND_SPARE_BYTES: usize = 64 << 20;
 
-/// Degraded reads at once. Each holds 1 MiB for each member of its stripe. They wait for reads from other datanodes, so
-/// they cannot share the memory of those.
+/// The most concurrent degraded reads. Each holds 1 MiB for each member of its stripe. They wait for reads on other
+/// datanodes, so they cannot share the memory budget of ordinary reads.
 const DECODINGS_MAX: usize = 12;
 
 pub struct Node {
     pub config: Config,
     pub me: PeerIdentity,
-    /// Where others reach the data plane.
+    /// The advertised address of the data plane.
     pub addr: SocketAddr,
-    /// Drawn at the start of the process: a restart shows.
+    /// A random number, chosen when the process starts, by which peers detect a restart.
     pub boot: u64,
     /// Why the leader has refused this process as a copy of a running datanode.
     pub refusal: watch::Sender<String>,
@@ -75,13 +78,13 @@ pub struct Node {
     pub hedges: parking_lot::Mutex<dfs_rpc::hedges::HedgeBudget>,
     pub append_streams: Semaphore,
     pub append_spare: Arc<Semaphore>,
-    /// For clients on this machine.
+    /// Admits the clients on this machine to the Unix socket.
     pub door: Door,
     /// The namenodes of all metadata groups, as far as they are known.
     pub namenodes: watch::Sender<Vec<NamenodeAddr>>,
-    /// Turns true when the volumes have been read.
+    /// Becomes true when the volumes have been scanned.
     pub scanned: watch::Sender<bool>,
-    /// Cancelled when the node is about to stop in order.
+    /// Cancelled when a graceful shutdown begins.
     pub leaving: CancellationToken,
     leaders: [RwLock<Leader>; GROUPS_MAX],
 }
@@ -95,7 +98,7 @@ const TERM_MEMORY: Duration = Duration::from_secs(60);
 struct Leader {
     term: u64,
     keys: Vec<CapabilityKey>,
-    /// When one spoke.
+    /// When a leader last replied.
     heard: Option<Instant>,
     clock: Option<LeaderClock>,
 }
@@ -143,7 +146,7 @@ impl Node {
         }
     }
 
-    /// Takes over what a leading namenode says, unless a newer leader has replied recently. Returns whether it did.
+    /// Adopts a leader's term, keys and time, unless a newer leader has replied recently. Returns whether it did.
     pub fn follow(&self, group: GroupId, term: u64, keys: Vec<CapabilityKey>, sent: Timestamp) -> bool {
         let mut leader = self.leaders[group.index()].write();
         if term < leader.term && leader.heard.is_some_and(|heard| heard.elapsed() < TERM_MEMORY) {
@@ -152,7 +155,7 @@ impl Node {
         leader.term = term;
         leader.heard = Some(Instant::now());
         leader.clock = Some(LeaderClock::new(sent));
-        // A leader that has no key yet does not take away those that are known.
+        // If the leader has no key yet, the known keys stay valid.
         if !keys.is_empty() {
             leader.keys = keys;
         }
@@ -169,7 +172,7 @@ impl Node {
         self.leaders[group.index()].read().clock
     }
 
-    /// Whether no leader has spoken for so long.
+    /// Whether no leader of the group has replied within `time`.
     pub fn is_unled_for(&self, group: GroupId, time: Duration) -> bool {
         self.leaders[group.index()].read().heard.is_none_or(|heard| heard.elapsed() >= time)
     }
@@ -218,7 +221,7 @@ impl Node {
     }
 }
 
-/// Another datanode's data plane.
+/// The target for a connection to another datanode's data plane.
 pub fn data_target(replica: &ReplicaAt) -> Target {
     Target { plane: Plane::Data, role: Role::Datanode, node: replica.node, addr: replica.addr }
 }

@@ -1,5 +1,7 @@
-//! What the leading namenode orders, carried out. Doing an order twice is the same as doing it once,
-//! and what is not done shows in the digests and is ordered again; so an order that finds its queue full is dropped.
+//! Queues and executes the leader's orders.
+//!
+//! Every order is idempotent. If one is not executed, the leader sees that in the digests and repeats it, so the
+//! datanode drops an order whose queue is full.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,37 +24,38 @@ use crate::scrub::{self, Speed};
 use crate::store::{Deleted, LeftNotes, StoreError, Verdict};
 use crate::{clock, gather, replicate, stripe};
 
-/// Orders of one kind that wait: two heartbeat replies full of them (`limits::ORDERS_MAX`).
+/// The capacity of each queue: two full heartbeat replies (`limits::ORDERS_MAX`).
 const QUEUE_ORDERS: usize = 1024;
 
-/// Seals and deletes at once. A seal waits for the disk, so a few overlap well; more would only queue there.
+/// The number of concurrent seals and deletions. A seal waits for the disk, so a few overlap well. More would only
+/// queue at the disk.
 const QUICK_PARALLEL: usize = 4;
 
-/// How often it is looked whether a late replica may still rest.
+/// How often the datanode checks whether a lazily synced replica is due for its sync.
 const REST_LOOK: Duration = Duration::from_millis(250);
 
-/// How fast a replica is read when it is suspected or the leader asks: fast, but not at the price of service.
+/// The read rate for verifying a suspect replica, or one that the leader asks about. It leaves bandwidth for clients.
 const VERIFY_BYTES_PER_S: u64 = 128 << 20;
 
-/// A compaction or an encoding is paced for this long after its order was accepted. The orders before it in the queue
-/// stop resting earlier, so rests delay no order by more than this. The leader's deadlines allow for it.
+/// A compaction or an encoding is paced for this long after its order was accepted. The pacing of earlier orders in the
+/// queue ends sooner, so pacing delays no order by more than this. The leader's deadlines allow for it.
 const PACED_FOR: Duration = Duration::from_secs(30);
 
-/// Orders that were accepted and are not done.
+/// The orders that were accepted and have not finished.
 pub struct Orders {
     /// With the time of their acceptance.
     accepted: Mutex<BTreeMap<(Kind, ChunkId), Instant>>,
     quick: mpsc::Sender<Order>,
-    /// Seals of late replicas, until they are due.
+    /// The seals of lazily synced replicas, which wait here until their sync is due.
     resting: mpsc::Sender<Order>,
     copies: mpsc::Sender<Order>,
-    /// Compaction and encoding. They have their own workers, so that no repair waits for a job that rests.
+    /// Compaction and encoding. They have their own workers, so that no repair waits for a paced job.
     paced: mpsc::Sender<Order>,
     verifications: mpsc::Sender<Order>,
     moves: mpsc::Sender<Order>,
 }
 
-/// Where the workers take orders from.
+/// The receiving ends of the queues, for the workers.
 pub struct Queues {
     quick: mpsc::Receiver<Order>,
     resting: mpsc::Receiver<Order>,
@@ -95,8 +98,9 @@ impl Orders {
         (Orders { accepted: Mutex::default(), quick, resting, copies, paced, verifications, moves }, queues)
     }
 
-    /// Queues an order, unless the same one waits or runs. A replica is not made while the deletion of one before it may
-    /// still come, which would take the new one: the leader orders it again.
+    /// Queues an order, unless the same one is queued or running. An order to create a replica is dropped while a
+    /// deletion of that chunk is pending, because the deletion could remove the new replica. The leader repeats the
+    /// order.
     pub fn accept(&self, order: Order) {
         let key = key(&order);
         let makes_replica = matches!(key.0, Kind::Copy | Kind::Gather);
@@ -132,19 +136,19 @@ impl Orders {
         self.accepted.lock().keys().any(|(kind, _)| *kind == Kind::Copy)
     }
 
-    /// Has a replica verified that could not be read, as if it had been ordered.
+    /// Schedules the verification of a replica that could not be read.
     pub fn suspect(&self, chunk: ChunkId) {
-        // Epoch and length of any: it is the replica as it stands that is examined.
+        // Any epoch and length are acceptable: the replica is verified as it is.
         self.accept(Order::Verify { chunk, epoch: ANY_EPOCH, len: 0 });
     }
 
-    /// Chunks whose copies wait or are under way.
+    /// The chunks whose copies are queued or running.
     pub fn copying(&self) -> Vec<ChunkId> {
         let accepted = self.accepted.lock();
         accepted.keys().filter(|(kind, _)| *kind == Kind::Copy).map(|(_, chunk)| *chunk).collect()
     }
 
-    /// How many orders wait or run.
+    /// The number of queued and running orders.
     pub fn pending(&self) -> usize {
         self.accepted.lock().len()
     }
@@ -159,7 +163,7 @@ impl Orders {
     }
 }
 
-/// Marks a verification that nobody ordered. The namenode counts epochs from 1.
+/// Marks a verification that the leader did not order. Real epochs start at 1.
 const ANY_EPOCH: Epoch = Epoch(0);
 
 fn key(order: &Order) -> (Kind, ChunkId) {
@@ -173,7 +177,7 @@ fn key(order: &Order) -> (Kind, ChunkId) {
         Order::Encode { chunk, .. } => (Kind::Gather, *chunk),
         Order::CheckStripe { id, .. } => (Kind::CheckStripe, *id),
         Order::Rebuild { chunk, .. } => (Kind::Copy, *chunk),
-        // Of the whole node.
+        // A scrub applies to the whole datanode, so it has no chunk.
         Order::Scrub { .. } => (Kind::Scrub, ChunkId(0)),
         Order::Gather { chunk, .. } => (Kind::Gather, *chunk),
         Order::EndJournal { chunk, .. } => (Kind::EndJournal, *chunk),
@@ -203,7 +207,7 @@ pub fn is_within(order: &Order, group: GroupId) -> bool {
     }
 }
 
-/// Starts the workers. They begin when the volumes have been read, and end with `stop`.
+/// Starts the workers. They begin when the volumes have been scanned, and end with `stop`.
 pub fn start(node: &Arc<Node>, queues: Queues, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
     let Queues { quick, resting, copies, paced, verifications, moves } = queues;
     tasks.spawn(keep_resting(node.clone(), resting, stop.clone()));
@@ -222,7 +226,7 @@ pub fn start(node: &Arc<Node>, queues: Queues, tasks: &mut JoinSet<()>, stop: &C
 }
 
 async fn work(node: Arc<Node>, queue: Arc<tokio::sync::Mutex<mpsc::Receiver<Order>>>, stop: CancellationToken) {
-    // Before the scan is over nothing is known about what is absent.
+    // Until the scan has finished, a replica that is not in the table may still exist.
     let mut scanned = node.scanned.subscribe();
     tokio::select! {
         () = stop.cancelled() => return,
@@ -251,7 +255,8 @@ async fn work(node: Arc<Node>, queue: Arc<tokio::sync::Mutex<mpsc::Receiver<Orde
     }
 }
 
-/// Keeps the seals of late replicas, the oldest first, and gives each back when it is due: to seal is to sync.
+/// Delays the seals of lazily synced replicas, because sealing syncs. It requeues each one, oldest first, when its sync
+/// is due.
 async fn keep_resting(node: Arc<Node>, mut resting: mpsc::Receiver<Order>, stop: CancellationToken) {
     let keep = async {
         while let Some(order) = resting.recv().await {
@@ -267,7 +272,7 @@ async fn keep_resting(node: Arc<Node>, mut resting: mpsc::Receiver<Order>, stop:
     }
 }
 
-/// Compaction and encoding free space, so they do not rest on a datanode that is nearly full.
+/// Compaction and encoding free space, so they are not paced on a datanode that is nearly full.
 fn pacer(node: &Node, key: (Kind, ChunkId)) -> Pacer<'_> {
     Pacer::new(&node.clients, if node.store.is_nearly_full() { Duration::ZERO } else { node.orders.paced_for(key) })
 }
@@ -315,7 +320,8 @@ async fn carry_out(node: &Arc<Node>, order: Order) {
     }
 }
 
-/// A seal that succeeds shows in the digests; one that cannot succeed is a bad replica.
+/// A successful seal needs no outcome, because it shows in the digests. A replica that cannot be sealed is reported as
+/// short or bad.
 async fn seal(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, len: u32) -> Option<Outcome> {
     let sealed = node.store.blocking(move |store| {
         store.find_put_back(chunk, epoch, len);
@@ -358,7 +364,7 @@ async fn end_journal(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, version: u6
     let left = left.await.unwrap_or_else(|error| Some(Err(error)))?;
     let LeftNotes { notes, fault } = match left {
         Ok(left) => left,
-        // A replica of an earlier epoch never becomes a better one.
+        // A replica with a stale epoch stays stale, so retrying would not help.
         Err(error) if says_something(&error) || matches!(error, StoreError::StaleEpoch { .. }) => {
             LeftNotes { notes: Vec::new(), fault: Some(error.to_string()) }
         }
@@ -383,7 +389,7 @@ async fn verify(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, len: u32) -> Opt
     let asked = epoch != ANY_EPOCH;
     // If the disk thread fails, so does the verification.
     let _ = node.store.blocking(move |store| store.find_put_back(chunk, epoch, len)).await;
-    // Bad is said of the epoch that the leader counts: this replica is no good one of that.
+    // The report names at least the leader's epoch, because this replica is not a valid one for that epoch either.
     let bad = |here: Epoch, reason: String| Some(Outcome::Bad { chunk, epoch: here.max(epoch), reason });
     let verdict = match scrub::verify(node, chunk, Speed::BytesPerS(VERIFY_BYTES_PER_S)).await {
         Ok(verdict) => verdict,
@@ -397,11 +403,11 @@ async fn verify(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, len: u32) -> Opt
         }
     };
     match verdict {
-        // It missed the end of the chunk. What that makes of it shows when it is sealed there.
+        // The replica missed the end of the chunk. Sealing it at that length decides whether it is short or damaged.
         Verdict::Whole { epoch: here, len: found } if asked && found < len && here < epoch => {
             seal(node, chunk, epoch, len).await
         }
-        // One that is not sealed yet may be longer; its seal order cuts it.
+        // A replica that is not sealed yet may be longer, because its seal order truncates it.
         Verdict::Whole { epoch: here, len: found }
             if asked && (found < len && here <= epoch || found != len && here == epoch) =>
         {
@@ -416,12 +422,12 @@ async fn verify(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, len: u32) -> Opt
     }
 }
 
-/// Whether an error says that this replica is bad, and not only that the work has to wait.
+/// Whether an error proves that the replica is bad, as opposed to a transient failure.
 fn says_something(error: &StoreError) -> bool {
     matches!(error, StoreError::NotHere(_) | StoreError::Damaged { .. } | StoreError::VolumeFailed { .. })
 }
 
-/// How long to rest after reading so many bytes, to keep to a rate.
+/// The time that `bytes` take at the given rate.
 pub fn rest(bytes: u64, bytes_per_s: u64) -> Duration {
     Duration::from_secs_f64(bytes as f64 / bytes_per_s.max(1) as f64)
 }

@@ -1,4 +1,6 @@
-//! Lets background work yield to clients (`namenode/consistency/storage.md`, "Pacing").
+//! Makes background work yield to clients (`namenode/consistency/storage.md`, "Pacing").
+//!
+//! A job sleeps between its batches, but only while the datanode is serving clients and only for a limited period.
 
 use std::time::Duration;
 
@@ -6,14 +8,14 @@ use dfs_rpc::virtual_time::Cost;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// While the datanode serves clients, a job rests this many times as long as it has worked.
+/// While the datanode serves clients, a job pauses this many times as long as it has worked.
 pub const REST_FACTOR: u32 = 3;
 
-/// The longest rest. A batch that has waited for a silent datanode has not kept the disk busy.
+/// The longest pause. A batch that has waited for a silent datanode has not kept the disk busy.
 const REST_MAX: Duration = Duration::from_secs(1);
 
-/// The datanode serves clients for this long after a request. It covers the time that a reader spends on the chunks of
-/// other datanodes.
+/// The datanode counts as serving clients for this long after a request. This covers the time that a reader spends on
+/// the chunks of other datanodes.
 const SERVING_FOR: Duration = Duration::from_secs(2);
 
 /// When a client last read or wrote here. The reads of other datanodes do not count.
@@ -30,7 +32,7 @@ impl Clients {
     }
 }
 
-/// The rest after a batch that took `worked`, for a job that may rest during the next `left`.
+/// The pause after a batch that took `worked`, for a job whose pacing period ends after `left`.
 fn rest_after(worked: Duration, serves_clients: bool, left: Duration) -> Duration {
     if serves_clients { (worked * REST_FACTOR).min(REST_MAX).min(left) } else { Duration::ZERO }
 }
@@ -44,7 +46,7 @@ pub struct Pacer<'a> {
 }
 
 impl<'a> Pacer<'a> {
-    /// The job starts now, and rests only during `period`.
+    /// Starts a job that is paced only during the next `period`.
     pub fn new(clients: &'a Clients, period: Duration) -> Pacer<'a> {
         let now = Instant::now();
         Pacer { clients, began: now, period, batch_began: now }
@@ -78,7 +80,7 @@ mod tests {
         assert_eq!(rest_after(BATCH, false, Duration::MAX), Duration::ZERO);
     }
 
-    /// The number of rests in a job of 1,000 batches. A client sends a request during each of the first `requests`.
+    /// The number of pauses in a job of 1,000 batches. A client sends a request during each of the first `requests`.
     async fn rests(period: Duration, requests: u32) -> u32 {
         let clients = Clients::default();
         let (mut pacer, mut rests) = (Pacer::new(&clients, period), 0);

@@ -14,12 +14,12 @@ use dfs_rpc::{Connection, Network};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Bytes that all reads together may hold on their way from disk to network. Not shared with appends:
-/// those wait for other nodes, and two nodes that wait for each other's memory would wait for ever.
+/// The total bytes that reads may hold between the disk and the network. Appends do not share this budget: they wait
+/// for other datanodes, and two datanodes that waited for each other's memory would deadlock.
 const READ_MEMORY_BYTES: usize = 256 << 20;
 const READ_MEMORY_SHARE_BYTES: usize = 64 << 20;
 
-/// Bytes of the jobs that one disk has at a time.
+/// The total bytes of the jobs in flight on one disk.
 const DISK_BYTES: usize = 64 << 20;
 /// Enough to keep a disk busy, and a few milliseconds of work for a fast one.
 const DISK_SHARE_BYTES: usize = 4 << 20;
@@ -56,7 +56,7 @@ pub struct Queues {
 
 struct Disk {
     queue: FairQueue<Class>,
-    /// A simulated disk does one job after the other.
+    /// A simulated disk runs one job at a time.
     busy_until: Mutex<Instant>,
 }
 

@@ -1,5 +1,7 @@
-//! Checks the network paths to the datanodes that the namenodes assign, and reports the results. `PROTOCOL.md`, section 6,
-//! "Path checks".
+//! Checks the network paths to the datanodes that the namenodes assign, and reports the results. See `PROTOCOL.md`,
+//! section 6, "Path checks".
+//!
+//! The checks use their own socket, and only two failed handshakes in a row count as a failure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -28,7 +30,8 @@ const FAILURE_KEPT: Duration = Duration::from_secs(600);
 const CONTROLS_MAX: usize = 3;
 
 pub struct PathChecks {
-    /// Not the data port: a firewall that admits only replies admits a data port to which its datanode has sent packets.
+    /// The checks do not use the data port. A firewall that admits only replies would admit a data port to which its
+    /// datanode has sent packets.
     endpoint: Endpoint,
     state: Mutex<State>,
 }

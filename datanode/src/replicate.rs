@@ -1,7 +1,7 @@
-//! Makes a replica here by copying it from others, on the namenode's order.
+//! Creates a replica by copying it from other datanodes, on the leader's order.
 //!
-//! Every frame is verified on arrival, so that what one source has served well is kept when it fails: the
-//! next source goes on from there. Three sources, each damaged in another place, still make a whole copy.
+//! Every frame is verified on arrival. If a source fails, the frames received so far are kept, and the next source
+//! continues from there. Three sources that are damaged in different places therefore still yield an intact copy.
 
 use std::sync::Arc;
 
@@ -18,19 +18,19 @@ use crate::scrub::{self, Speed};
 use crate::source::{self, SourceError, Wanted};
 use crate::store::{Incoming, StoreError, Verdict};
 
-/// How fast a replica that is already here is verified before it is reported as copied.
+/// The read rate for verifying an existing replica before it is reported as copied.
 const VERIFY_BYTES_PER_S: u64 = 256 << 20;
 
 pub struct CopyOrder {
     pub chunk: ChunkId,
     pub epoch: Epoch,
     pub len: u32,
-    /// To try in this order.
+    /// The sources, in the order in which to try them.
     pub sources: Vec<ReplicaAt>,
     pub capability: Capability,
 }
 
-/// Carries out a copy order: a verified, synced replica here, or the reason why not.
+/// Executes a copy order. The outcome reports a verified and synced replica, or the reason for the failure.
 pub async fn copy(node: &Arc<Node>, order: CopyOrder, class: Option<Class>) -> Outcome {
     let &CopyOrder { chunk, epoch, len, .. } = &order;
     if already_here(node, chunk, epoch, len).await {
@@ -48,14 +48,14 @@ pub async fn copy(node: &Arc<Node>, order: CopyOrder, class: Option<Class>) -> O
             Outcome::Copied { chunk, epoch, len }
         }
         Err(reason) => {
-            // The leader warns: only it knows whether the chunk was deleted meanwhile.
+            // The leader logs the warning, because only it knows whether the chunk was deleted meanwhile.
             info!(%epoch, reason, ?bad_sources, "failed to copy a chunk");
             Outcome::CopyFailed { chunk, epoch, reason, bad_sources }
         }
     }
 }
 
-/// Whether the very replica is here and whole.
+/// Whether this datanode already has an intact replica with this epoch and length.
 pub async fn already_here(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, len: u32) -> bool {
     if !node.store.has_sealed(chunk, epoch, len) {
         return false;
@@ -77,9 +77,8 @@ async fn fetch(
     });
     let mut incoming = begin.await.and_then(|incoming| incoming).map_err(|error| error.to_string())?;
     let mut reasons = Vec::new();
-    // This datanode is a source too if every replica is damaged.
-    // Round after round, as long as a round brings something: a source that is damaged in one place may
-    // be the good one for the next.
+    // This datanode is a source too if every replica is damaged. The loop repeats as long as a round makes progress,
+    // because a source that is damaged in one place may be intact in the next.
     let mut before_round = None;
     while incoming.have() < len && before_round != Some(incoming.have()) {
         before_round = Some(incoming.have());
@@ -113,8 +112,8 @@ async fn fetch(
     publish.and_then(|published| published).map_err(|error| error.to_string())
 }
 
-/// Fetches from where the copy stands to its end, from one source. Gives the copy back with what it has got;
-/// `None` only if the thread that held it is gone.
+/// Fetches the rest of the copy from one source. Returns the copy with the frames received, or `None` if the thread
+/// that held it is gone.
 async fn fetch_from(
     node: &Arc<Node>,
     order: &CopyOrder,

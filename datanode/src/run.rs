@@ -1,3 +1,8 @@
+//! Starts a datanode's tasks, and shuts them down gracefully.
+//!
+//! The datanode listens before it has scanned its volumes. If a task ends unexpectedly or a disk hangs, the whole
+//! datanode stops.
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,14 +24,14 @@ use crate::serve::{DataService, local};
 use crate::store::Store;
 use crate::{drain, heartbeat, scrub, upkeep};
 
-/// What streams that run get to finish once the node stops.
+/// The time that running streams get to finish at shutdown.
 const DRAIN: Duration = Duration::from_secs(3);
 
-/// For syncing open chunks at the end. What it does not reach was never promised.
+/// The deadline for syncing open chunks at shutdown. Any bytes that stay unsynced were never acknowledged as durable.
 const LAST_SYNC_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Makes the node's folders, once, before its first start. With `Config::must_exist` the node then refuses
-/// to start on folders that have gone, instead of starting as one without chunks.
+/// Creates the datanode's directories. Call it once, before the first start. With `Config::must_exist`, the datanode
+/// then refuses to start if a directory has disappeared, instead of starting without chunks.
 pub fn prepare(config: &Config) -> anyhow::Result<()> {
     let store = Store::open(&Config { must_exist: false, ..config.clone() })?;
     let reasons: Vec<_> = store.volume_status().into_iter().filter_map(|volume| volume.failed).collect();
@@ -70,7 +75,7 @@ async fn live(config: Config, started: oneshot::Sender<()>, shutdown: Cancellati
     let (orders, queues) = Orders::new();
     let addr = config.advertise.unwrap_or(endpoint.local_addr()?);
     let pool = Pool::new(endpoint.clone());
-    // From the address of the data port, which may be the only one that the firewalls of other machines admit.
+    // Path checks use the data port's address, which may be the only one that the firewalls of other machines admit.
     let paths = PathChecks::new(Endpoint::server(&config.network, &tls, (config.listen.ip(), 0).into(), &[])?);
     let node = Arc::new(Node::new(config, addr, Arc::new(store), pool, paths, orders));
     info!(node = %me.id, name = node.config.name, %addr, "datanode started");
@@ -84,7 +89,8 @@ async fn live(config: Config, started: oneshot::Sender<()>, shutdown: Cancellati
 
     let mut refusal = node.refusal.subscribe();
     let mut tasks = JoinSet::new();
-    // Tokens of their own: these parts end when `run` says so, and not before it knows.
+    // These tasks have their own tokens, so that they end only when this function cancels them. Otherwise it could
+    // mistake a shutdown for a failed task.
     let (accepting, background) = (CancellationToken::new(), CancellationToken::new());
     let data = Arc::new(DataService::new(node.clone()));
     let service = serve(endpoint.clone(), data.clone(), accepting.clone(), DRAIN);
@@ -116,12 +122,12 @@ async fn live(config: Config, started: oneshot::Sender<()>, shutdown: Cancellati
         Ok(()) = refusal.changed() => Err(anyhow::anyhow!(duplicates::mark(&node.config.data_dir, &refusal.borrow()))),
         Some(ended) = tasks.join_next() => Err(anyhow::anyhow!("a background task ended unexpectedly: {ended:?}")),
         ended = &mut service => Err(anyhow::anyhow!("the data service ended unexpectedly: {ended:?}")),
-        // No order could be kept to here: each step would wait for the disk.
+        // A graceful shutdown is impossible, because each step would wait for the disk.
         reason = upkeep::find_hanging(&node.store) => return Err(reason),
     };
 
-    // The end, in order. New streams are refused, append streams end with the reason, every namenode hears
-    // that the node leaves, so that writers turn elsewhere; reads that run get their time.
+    // Graceful shutdown: refuse new streams, end append streams with the reason, and tell every namenode so that
+    // writers move to other datanodes. Running reads get time to finish.
     info!("datanode stopping");
     node.leaving.cancel();
     accepting.cancel();

@@ -1,11 +1,10 @@
-//! Folders for tests.
+//! Temporary directories for tests.
 
 use std::path::Path;
 
 use tempfile::TempDir;
 
-/// A folder in memory where there is one: the tests sync a great deal, and none needs a disk that can
-/// lose its power.
+/// A temporary directory, in memory if possible. The tests sync very often, and none needs a real disk.
 pub fn folder() -> TempDir {
     let memory = Path::new("/dev/shm");
     let made = if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() };

@@ -1,9 +1,9 @@
-//! Verifies every sealed replica by a deadline, slowly, one volume beside the other.
+//! Verifies every sealed replica once per scrub period, slowly, with all volumes in parallel.
 //!
-//! A replica becomes due half a period after it last matched, and the due ones, oldest first, are spread
-//! so that all replicas of a volume would fit into the other half. So each is verified at least once
-//! a period, and seldom more than twice. An administrator's wish makes everything due at once that was not verified
-//! since; it is kept over restarts.
+//! A replica becomes due half a period after its last successful verification. The due replicas are verified oldest
+//! first, at a rate that would fit all replicas of the volume into the other half. Each is therefore verified at least
+//! once a period, and rarely more than twice. A scrub request from an administrator makes every replica due that has
+//! not been verified since the request. The request survives restarts.
 
 use std::collections::{BTreeSet, HashMap};
 use std::io;
@@ -28,19 +28,19 @@ use crate::orders::rest;
 use crate::pacing::Pacer;
 use crate::store::{StoreError, Verdict};
 
-/// The slowest a replica is read. Faster only if the deadline asks for it.
+/// The lowest read rate for a replica. The scrubber reads faster only if the deadline requires it.
 const BYTES_PER_S_MIN: u64 = 8 << 20;
 
-/// How long to wait at most before looking again what is due.
+/// The longest wait between two checks for due replicas.
 const LOOK_INTERVAL_S: u64 = 60;
 
-/// A replica that could not be read for a reason that says nothing about it is left alone for so long.
+/// After a transient read error, the scrubber skips the replica for this long.
 const POSTPONED: Duration = Duration::from_secs(60);
 
 /// Replicas that the scrubber takes from one listing of a volume. A listing visits every replica of the datanode.
 const QUEUE_MAX: usize = 4096;
 
-/// How soon a volume that was added is scrubbed too.
+/// How often the datanode checks for new volumes to scrub.
 const VOLUMES_LOOK: Duration = Duration::from_secs(5);
 
 /// How fast a verification reads.
@@ -48,14 +48,14 @@ const VOLUMES_LOOK: Duration = Duration::from_secs(5);
 pub enum Speed {
     /// As fast as the clients allow.
     Paced,
-    /// Whatever the clients do, because the scrub period or a repair depends on it.
+    /// A fixed rate regardless of clients, because the scrub period or a repair depends on it.
     BytesPerS(u64),
 }
 
 /// What the scrubber of a volume does next.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
-    /// Verify this one, and begin with the next so much later.
+    /// Verify this replica, and start on the next one after this interval.
     Verify(ChunkId, Duration),
     Rest(Duration),
 }
@@ -99,8 +99,8 @@ impl Queue {
     }
 }
 
-/// Decides the next step for a volume.
-/// What has not matched since `asked_s` is due at once, and so are the replicas of a volume that was added.
+/// Decides the next step for a volume. Replicas that have not been verified since `asked_s` are due at once, and so are
+/// the replicas of a volume that was added.
 fn next_step(queue: &Queue, period_s: u64, asked_s: u64, now_s: u64) -> Step {
     let half = Duration::from_secs(period_s) / 2;
     let look = Duration::from_secs(LOOK_INTERVAL_S).min(half / 4);
@@ -110,7 +110,8 @@ fn next_step(queue: &Queue, period_s: u64, asked_s: u64, now_s: u64) -> Step {
     if *verified_s == 0 || (*verified_s < asked_s && asked_s <= now_s) {
         return Step::Verify(*chunk, Duration::ZERO);
     }
-    // A clock that was set back a little makes a replica young. After a larger step, `run` makes it due.
+    // If the clock was set back a little, the replica only seems recently verified. After a larger step, `run` makes it
+    // due.
     if Duration::from_secs(now_s.saturating_sub(*verified_s)) < half {
         return Step::Rest(look);
     }
@@ -161,7 +162,7 @@ async fn run(node: Arc<Node>, volume: usize) {
                 rest
             }
             Step::Verify(chunk, pause) => {
-                // Fast enough to be done with a full chunk in half of the pause, which is counted from here.
+                // The rate lets a full chunk finish in half of the pause, which starts now.
                 let speed = match pause.as_millis() as u64 {
                     0 => Speed::Paced,
                     pause_ms => Speed::BytesPerS((2 * u64::from(CHUNK_MAX) * 1000 / pause_ms).max(BYTES_PER_S_MIN)),
@@ -180,7 +181,7 @@ async fn run(node: Arc<Node>, volume: usize) {
     }
 }
 
-/// Verifies one replica; whether anything is known of it now.
+/// Verifies one replica, and returns whether the verification reached a result.
 async fn scrub(node: &Arc<Node>, chunk: ChunkId, speed: Speed) -> bool {
     match verify(node, chunk, speed).await {
         Ok(Verdict::Damaged { epoch, reason }) => node.outcomes.push(Outcome::Bad { chunk, epoch, reason }),
@@ -199,18 +200,20 @@ async fn scrub(node: &Arc<Node>, chunk: ChunkId, speed: Speed) -> bool {
     true
 }
 
-/// An administrator's wish that everything be verified now, kept in a file beside the volumes' register.
+/// An administrator's request for a full scrub, stored in a file beside the register of volumes.
 pub struct Wish {
     path: PathBuf,
-    /// Which wish it is, by the leader's count: one that comes twice does not begin again.
+    /// The leader's number for the request, so that a repeated order does not restart the scrub.
     last: tokio::sync::Mutex<u64>,
-    /// What has not been verified since then is due. Seconds since 1970 by this node's clock; 0: nobody asked.
+    /// Replicas that have not been verified since this time are due. It is in seconds since 1970 by this datanode's
+    /// clock, or 0 without a request.
     asked_s: watch::Sender<u64>,
     status: Mutex<ScrubStatus>,
 }
 
 impl Wish {
-    /// What was wished before a restart. A file that cannot be read is none: the wish can be repeated.
+    /// Loads the request from before a restart. An unreadable file counts as no request, since the administrator can
+    /// repeat it.
     pub fn load(data_dir: &Path) -> Wish {
         let path = data_dir.join("SCRUB");
         let text = std::fs::read_to_string(&path).unwrap_or_default();
@@ -220,17 +223,17 @@ impl Wish {
         Wish { path, last: last.into(), asked_s, status: Mutex::default() }
     }
 
-    /// Takes a wish over and keeps it.
+    /// Accepts a request and stores it.
     ///
     /// # Errors
-    /// It holds, but was not written to disk.
+    /// Fails if the file cannot be written. The request is in force anyway.
     pub async fn ask(&self, wish: u64, now_s: u64) -> io::Result<()> {
         let mut last = self.last.lock().await;
         if *last == wish {
             return Ok(());
         }
         *last = wish;
-        // Times of verification are whole seconds: what was verified in this one may have been before the wish.
+        // Verification times are whole seconds, so a verification in the current second may have preceded the request.
         let asked_s = now_s + 1;
         self.asked_s.send_replace(asked_s);
         replace_file(&self.path, format!("{wish} {asked_s}\n")).await
@@ -240,12 +243,13 @@ impl Wish {
         self.asked_s.subscribe()
     }
 
-    /// How far it is, as of the last `note`.
+    /// The scrub's progress, as of the last `note`.
     pub fn status(&self) -> ScrubStatus {
         *self.status.lock()
     }
 
-    /// Keeps how far it is. Counting visits every replica, which is too much for each heartbeat to each namenode.
+    /// Caches the scrub's progress. Computing it visits every replica, which is too expensive for each heartbeat to
+    /// each namenode.
     pub fn note(&self, status: ScrubStatus) {
         *self.status.lock() = status;
     }
@@ -255,7 +259,7 @@ impl Wish {
     }
 }
 
-/// Reads one replica from the disk and verifies every frame, at a pace.
+/// Reads one replica from the disk at the given speed, and verifies every frame.
 pub async fn verify(node: &Arc<Node>, chunk: ChunkId, speed: Speed) -> Result<Verdict, StoreError> {
     let mut pacer = Pacer::new(&node.clients, Duration::MAX);
     let mut verification = node.store.blocking(move |store| store.begin_verification(chunk)).await??;
@@ -307,7 +311,7 @@ mod tests {
                 };
                 prop_assert!(rest > Duration::ZERO);
                 now += rest;
-                // What a look and the rounding to seconds may add.
+                // The polling interval and the rounding to seconds can add this much.
                 let slack = LOOK_INTERVAL_S + replicas.len() as u64 + 1;
                 prop_assert!(replicas.iter().all(|(at, _)| now.as_secs() - at <= period_s + slack));
             }

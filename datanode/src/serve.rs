@@ -1,4 +1,7 @@
-//! The data plane: reads and append streams.
+//! The data plane: dispatches the request of each incoming stream to a handler for reads, appends or administration.
+//!
+//! A stream carries one request, unless a client keeps it open for further reads. Each handler checks the peer's
+//! permission itself.
 
 mod admission;
 mod append;
@@ -27,7 +30,7 @@ use tracing::{Instrument, debug, info_span};
 use crate::node::Node;
 use crate::queues::Client;
 
-/// From the opening of a stream to the whole of its request.
+/// The time from the opening of a stream until its whole request must have arrived.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
 
 /// How long a stream stays open for another read. Clients close theirs sooner.
@@ -73,7 +76,7 @@ impl Handler for DataService {
 }
 
 impl DataService {
-    /// Serves a request with which its stream ends.
+    /// Serves a request that ends its stream.
     async fn serve_last(
         &self,
         connection: &Connection,
@@ -86,7 +89,8 @@ impl DataService {
         match request {
             DataRequest::Read { .. } | DataRequest::ReadRanges(_) => {
                 if read::serve(node, connection, request, id, &mut send).await {
-                    // No wait since the last bytes were queued, so the end shares their datagram.
+                    // Nothing has waited since the last bytes were queued, so the end of the stream shares their
+                    // datagram.
                     node.leaving.run_until_cancelled(send.deliver()).await;
                 }
             }
@@ -102,7 +106,7 @@ impl DataService {
                 trace::scope(id, append::serve(node, peer, request, send, recv)).instrument(span).await;
             }
             DataRequest::Local => {
-                // Who may read what is checked for each chunk.
+                // Admission grants no access: the capability is checked for each chunk.
                 let answer = node.door.admit(connection, Instant::now());
                 let _ = tokio::time::timeout(REQUEST_DEADLINE, send.send(&answer)).await;
                 send.finish();

@@ -1,5 +1,6 @@
-//! Frames of a chunk as another node's replica serves them, for whatever is made here of the replicas of others.
-//! Their digests are not checked here.
+//! Reads the frames of a chunk from another datanode, for copies, compactions and stripes.
+//!
+//! This module does not verify the frames' digests. Its callers must do that.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,42 +14,42 @@ use dfs_rpc::{RecvStream, RpcError};
 use crate::node::{Node, data_target};
 use crate::store::StoreError;
 
-/// A source that sends nothing for so long is given up.
+/// A source that sends nothing for this long is abandoned.
 const SOURCE_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Frames received by one call: as many as are verified and written by one.
+/// The bytes that one call receives. This matches what one call verifies and writes.
 const RECEIVE_BYTES: usize = 1 << 20;
 
-/// A range that is asked of a source.
+/// A range to request from a source.
 pub struct Wanted<'a> {
     pub chunk: ChunkId,
-    /// The lowest that is good enough.
+    /// The lowest acceptable epoch.
     pub epoch: Epoch,
     pub offset: u32,
     pub len: u32,
     pub capability: &'a Capability,
 }
 
-/// Why a source did not bring what was wanted of it.
+/// Why a source did not deliver the range.
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
-    /// It could not be reached, or broke off: says nothing about its replica.
+    /// The source was unreachable or the stream broke. Its replica may be intact.
     #[error("{0}")]
     Away(RpcError),
-    /// It served wrong bytes, or said itself that its replica is bad.
+    /// The source sent corrupt data, or reported that its replica is bad.
     #[error("{0}")]
     Bad(String),
-    /// The disk here.
+    /// The local store failed.
     #[error(transparent)]
     Here(#[from] StoreError),
 }
 
-/// Asks a source for the frames that overlap a range; `receive_frames` then takes them in.
+/// Asks a source for the frames that overlap a range. `receive_frames` then receives them.
 pub async fn request(node: &Arc<Node>, wanted: &Wanted<'_>, source: &ReplicaAt) -> Result<RecvStream, SourceError> {
     request_with_reply(node, wanted, source).await.map(|(recv, _)| recv)
 }
 
-/// As `request`, with what the source says of its replica.
+/// As `request`, but also returns the source's description of its replica.
 pub async fn request_with_reply(
     node: &Arc<Node>,
     wanted: &Wanted<'_>,
@@ -77,8 +78,8 @@ pub async fn request_with_reply(
     }
 }
 
-/// Receives about `RECEIVE_BYTES` of frames, and tells how the stream ended, if it has: what arrived before an error is
-/// as good as any.
+/// Receives about `RECEIVE_BYTES` of frames. If the stream has ended, it also returns how. Frames that arrived before
+/// an error are usable.
 pub async fn receive_frames(recv: &mut RecvStream) -> (Vec<(FrameHeader, Bytes)>, Option<Result<(), SourceError>>) {
     let mut frames = Vec::new();
     let mut bytes = 0;

@@ -1,11 +1,11 @@
-//! The chunks on this node's disks: the bytes, the crash rules and the table of what is where.
+//! The chunk store: the files on this datanode's disks, their crash recovery and the table of replicas.
 //!
-//! Everything here blocks: callers on async threads go through `Store::blocking`. Work that decides
-//! (`format`, `chunks`, `recover`) is apart from work that touches files; each story has a file of its
-//! own: appending, sealing, reading, copying in, scanning at the start.
+//! Everything here blocks, so async callers go through `Store::blocking`. The decision logic (`format`, `chunks`,
+//! `recover`) is separate from the code that changes files. Appending, sealing, reading, copying and the scan at the
+//! start each have their own module.
 //!
-//! Locks are taken in this order: a chunk's gate, an open chunk's sync or staging lock, its tail, the register,
-//! the list of volumes, a volume's index, a shard of the table.
+//! Locks are taken in this order: a chunk's gate, an open chunk's sync or staging lock, its tail, the register, the
+//! list of volumes, a volume's index, a shard of the table.
 
 mod adopt;
 mod ahead;
@@ -91,12 +91,12 @@ pub use seal::Deleted;
 pub use verify::{FileReport, Verdict, VerifyError, verify_file};
 pub use volumes::{Moved, VolumeError};
 
-/// Gates: enough that two chunks rarely share one.
+/// The number of gates, which are striped locks on chunks. It is large enough that two chunks rarely share one.
 const GATES: u64 = 64;
 
 pub struct Store {
     cluster: ClusterId,
-    /// By number. Only grows: a volume that goes out of use keeps its place.
+    /// Indexed by volume number. The list only grows: a retired volume keeps its slot.
     volumes: RwLock<Vec<Arc<Volume>>>,
     chunks: Chunks,
     frame_cache: FrameCache,
@@ -104,11 +104,12 @@ pub struct Store {
     /// Chunks whose files are held open for appending and syncing.
     open: Mutex<HashMap<ChunkId, Arc<OpenChunk>>>,
     copying: Copying,
-    /// A chunk's gate is held by whoever creates, seals, condemns, replaces or deletes its file.
+    /// A thread holds a chunk's gate while it creates, seals, replaces or deletes the chunk's file, or marks it as
+    /// damaged.
     gates: Vec<Mutex<()>>,
     register: Mutex<Register>,
     labels: RwLock<Labels>,
-    /// Of the cluster that the volumes were last checked against.
+    /// The forming of the cluster that the volumes were last checked against.
     forming: Mutex<Option<dfs_proto::msg::node::Forming>>,
     rotation: Mutex<Rotation>,
     scanned: AtomicBool,
@@ -122,7 +123,7 @@ pub struct Store {
     faults: faults::Faults,
 }
 
-/// What a disk was asked to do when it failed: decides what the failure means.
+/// The kind of disk operation that failed, which determines how the store treats the error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Access {
     Write,
@@ -162,8 +163,8 @@ impl Store {
             }
         }
         if volumes.iter().all(|volume| volume.check().is_err()) {
-            // An outage of the key service hits all datanodes at once. If they ran, the leader would take every replica
-            // for lost, and drop the intact ones as soon as the first volume is unlocked.
+            // An outage of the key service hits all datanodes at once. If they ran, the leader would consider every
+            // replica lost, and drop the intact ones as soon as the first volume is unlocked.
             if let Some(reason) = volumes.iter().find_map(|volume| volume.locked()) {
                 bail!(reason);
             }
@@ -211,7 +212,7 @@ impl Store {
         Box::pin(task.map_err(|source| StoreError::Io { what: "disk thread", source }))
     }
 
-    /// Whether every volume has been read: only then does an absent chunk mean anything.
+    /// Whether every volume has been scanned. Until then, a chunk that is not in the table may still exist.
     pub fn is_scanned(&self) -> bool {
         self.scanned.load(Ordering::Acquire)
     }
@@ -220,7 +221,8 @@ impl Store {
         self.chunks.get(chunk)
     }
 
-    /// Whether the sealed replica of this epoch and length is here, on a volume that counts. Says nothing of its bytes.
+    /// Whether a volume that has not failed has the sealed replica with this epoch and length. Its bytes are not
+    /// verified.
     pub fn has_sealed(&self, chunk: ChunkId, epoch: Epoch, len: u32) -> bool {
         let wanted = (State::Sealed, epoch, len, false);
         self.get(chunk).is_some_and(|replica| (replica.state, replica.epoch, replica.len, replica.lost) == wanted)
@@ -244,7 +246,7 @@ impl Store {
         self.chunks.unsealed(only, max)
     }
 
-    /// What the node has in one shard of the digest.
+    /// The replicas in one shard of the digest.
     pub fn shard(&self, only: Option<GroupId>, shard: usize) -> Option<ShardView> {
         self.chunks.view(only, shard)
     }
@@ -260,7 +262,7 @@ impl Store {
         self.volumes().iter().filter(|volume| volume.is_writable()).all(|volume| volume.is_short_of_space())
     }
 
-    /// Sealed replicas of a volume, with the time (seconds since 1970) at which each last matched.
+    /// The sealed replicas of a volume, each with the time of its last successful verification in seconds since 1970.
     pub fn sealed_on(&self, volume: usize) -> Vec<(u64, ChunkId)> {
         self.chunks.sealed_on(volume)
     }
@@ -270,7 +272,7 @@ impl Store {
         self.chunks.distrust_after(time_s);
     }
 
-    /// How single replicas stand; those that are not here are left out.
+    /// The status of these replicas. Chunks without a replica here are omitted.
     pub fn describe(&self, chunks: &[ChunkId]) -> Vec<ReplicaStatus> {
         let one = |chunk: &ChunkId| {
             let replica = self.get(*chunk)?;
@@ -292,12 +294,12 @@ impl Store {
         chunks.iter().filter_map(one).collect()
     }
 
-    /// How far the replicas have been verified since `asked_s`.
+    /// The progress of verification since `asked_s`.
     pub fn scrub_status(&self, period_s: u64, asked_s: u64) -> ScrubStatus {
         ScrubStatus { damaged: self.damaged.load(Ordering::Relaxed), ..self.chunks.scrubbed(period_s, asked_s) }
     }
 
-    /// How the volumes stand, as of the last `maintain`.
+    /// The status of the volumes, as of the last `maintain`.
     pub fn volume_status(&self) -> Vec<VolumeStatus> {
         let volumes = self.volumes();
         let counts = self.chunks.counts(volumes.len());
@@ -311,8 +313,8 @@ impl Store {
         in_use.filter_map(|volume| Some((volume.path().display().to_string(), volume.file_system.clone()?))).collect()
     }
 
-    /// Looks whether each volume is still there and writable, asks how much is free, and removes what has lain in the
-    /// trash since before `trash_before_s`.
+    /// Checks that each volume is still present and writable, refreshes its free space, and purges the replicas that
+    /// were moved to the trash before `trash_before_s`.
     pub fn maintain(&self, trash_before_s: u64) {
         self.descriptors.sweep(|chunk| self.chunks.get(chunk));
         for volume in self.volumes().into_iter().filter(|volume| volume.is_in_use() && volume.check().is_ok()) {
@@ -333,10 +335,10 @@ impl Store {
         volume.probe()
     }
 
-    /// Returns when a volume has answered.
+    /// Blocks until the volume responds to a probe.
     pub fn await_answer(&self, volume: usize) {
         let volume = self.volumes.read().get(volume).cloned();
-        // What is wrong with it is for `maintain` to say.
+        // `maintain` reports any fault of the volume.
         let _ = volume.map(|volume| self.probe(&volume));
     }
 
@@ -350,7 +352,7 @@ impl Store {
         assert!(self.gates[(chunk.0 % GATES) as usize].is_locked(), "chunk {chunk} must change only under its gate");
     }
 
-    /// Every volume there ever was, by number.
+    /// All volumes by number, including the retired ones.
     fn volumes(&self) -> Vec<Arc<Volume>> {
         self.volumes.read().clone()
     }
@@ -359,7 +361,7 @@ impl Store {
         self.volumes.read()[replica.volume].clone()
     }
 
-    /// Syncs a file, or latches its volume.
+    /// Syncs a file. An error marks its volume as failed.
     fn sync(&self, volume: &Volume, file: &ChunkFile) -> Result<(), StoreError> {
         volume.check()?;
         #[cfg(test)]
@@ -372,19 +374,19 @@ impl Store {
         synced.map_err(|e| self.fault(volume, Access::Sync, e))
     }
 
-    /// Makes the names in the chunk's folder durable.
+    /// Makes the entries of the chunk's directory durable.
     fn sync_folder(&self, volume: &Volume, chunk: ChunkId) -> Result<(), StoreError> {
         #[cfg(test)]
         self.faults.take(Access::Sync).map_or(Ok(()), Err).map_err(|e| self.fault(volume, Access::Sync, e))?;
         sync_dir(&volume.chunk_dir(chunk)).map_err(|e| self.fault(volume, Access::Sync, e))
     }
 
-    /// How quick its disks have been lately.
+    /// The recent sync latency of the disks.
     pub fn pace(&self) -> Pace {
         self.pace.pace(Instant::now())
     }
 
-    /// Writes, or latches the volume unless it is just full.
+    /// Runs a write. An error marks the volume as failed, unless the disk is only full.
     fn write<T>(&self, volume: &Volume, write: impl FnOnce() -> io::Result<T>) -> Result<T, StoreError> {
         volume.check()?;
         #[cfg(test)]
@@ -392,13 +394,13 @@ impl Store {
         write().map_err(|e| self.fault(volume, Access::Write, e))
     }
 
-    /// Judges an error of the disk: decides whether the volume has failed with it.
+    /// Classifies a disk error, and decides whether it fails the volume.
     fn fault(&self, volume: &Volume, access: Access, source: io::Error) -> StoreError {
         if error::is_shortage(&source) {
             return StoreError::Io { what: "opening", source };
         }
-        // After a failed sync the kernel may have dropped the pages and call the next attempt a success:
-        // no error of a sync is ever forgiven.
+        // After a failed sync, the kernel may drop the dirty pages and report success for the next attempt. A failed
+        // sync therefore fails the volume even if the disk is only full.
         if access == Access::Write && error::is_full(&source) {
             return StoreError::NoSpace;
         }
@@ -460,7 +462,7 @@ fn volume_dirs(config: &Config, register: &Register) -> Vec<PathBuf> {
     all.filter(|dir| !register.known(dir).is_some_and(|known| known.retired)).cloned().collect()
 }
 
-/// Opens one volume as the register and the folder say.
+/// Opens one volume, according to the register and the state of its directory.
 fn open_volume(
     config: &Config,
     encryption: &Encryption,
@@ -509,7 +511,7 @@ fn open_volume(
         .unwrap_or_else(|error| Volume::failed(number, dir, format!("initialization failed: {error}"))))
 }
 
-/// Opens a folder of this node, or makes it where that is allowed.
+/// Opens a directory of this datanode, or creates it if that is allowed.
 fn open_home(config: &Config, encryption: &Encryption, dir: &Path) -> anyhow::Result<Home> {
     if config.must_exist {
         encryption.unlock(dir)?;
@@ -520,7 +522,7 @@ fn open_home(config: &Config, encryption: &Encryption, dir: &Path) -> anyhow::Re
 
 #[cfg(test)]
 mod faults {
-    //! Disk errors on demand.
+    //! Injects disk errors for tests.
 
     use std::io;
 
@@ -528,11 +530,11 @@ mod faults {
 
     use super::Access;
 
-    /// Each with how many accesses of its kind still pass before it.
+    /// The planned errors, each with the number of accesses of its kind that succeed before it.
     #[derive(Default)]
     pub struct Faults {
         planned: Mutex<Vec<(Access, usize, i32)>>,
-        /// While this is held no volume answers.
+        /// While this lock is held, every volume hangs.
         pub hanging: Mutex<()>,
         /// The chunk files that were opened to find out what they hold.
         pub examined: std::sync::atomic::AtomicUsize,
@@ -544,7 +546,7 @@ mod faults {
             self.plan_after(access, 0, errno);
         }
 
-        /// The access of this kind behind the next `passed` ones fails with this errno.
+        /// After `passed` more accesses of this kind, the next one fails with this errno.
         pub fn plan_after(&self, access: Access, passed: usize, errno: rustix::io::Errno) {
             self.planned.lock().push((access, passed, errno.raw_os_error()));
         }

@@ -43,14 +43,14 @@ pub async fn encode(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, ticket: Stri
     Outcome::Encoded { chunk, fault }
 }
 
-/// Makes a replica of a member from the others. `hash` is what the stripe has recorded for it.
+/// Rebuilds a member from the others. `hash` is the hash that the stripe has recorded for it.
 pub async fn rebuild(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, ticket: StripeTicket, hash: u64) -> Outcome {
     let len = ticket.layout.position(chunk).map_or(0, |at| ticket.layout.members[at].len);
     if replicate::already_here(node, chunk, epoch, len).await {
         return Outcome::Copied { chunk, epoch, len };
     }
     let began = tokio::time::Instant::now();
-    // Repair never rests.
+    // Repair is never paced.
     let made = make(node, chunk, epoch, ticket, Some(hash), Pacer::new(&node.clients, Duration::ZERO)).await;
     events::finished(&events::COPY, chunk, began.elapsed(), made.is_err());
     match made {

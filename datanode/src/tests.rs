@@ -1,4 +1,4 @@
-//! Whole datanodes in one process, over real QUIC on loopback, with a namenode that says what it is told to.
+//! Tests whole datanodes in one process, over real QUIC on loopback, with a scripted namenode.
 
 mod gather;
 mod near;
@@ -44,7 +44,7 @@ async fn what_a_chain_acknowledges_can_be_read_from_every_node_of_it() {
         assert_eq!(rig.read(node, CHUNK, FIRST, 0, len).await.unwrap(), frames);
         assert_eq!(rig.read(node, CHUNK, FIRST, FRAME_MAX, 100).await.unwrap(), frames[1..2]);
     }
-    // Sealed by order, all three have the same digest.
+    // After the seal order, all three have the same digest.
     rig.order_all(&[1, 2, 3], Order::Seal { chunk: CHUNK, epoch: SECOND, len });
     let digest = replica_digest(CHUNK, SECOND, len);
     for node in 1..=3 {
@@ -139,7 +139,7 @@ async fn a_frame_that_does_not_match_ends_the_stream_and_is_not_kept() {
     let (node, error) = stream.until_failed().await;
     assert_eq!((node, error.kind), (NodeId(1), ErrorKind::Malformed));
     assert_eq!(rig.read(1, CHUNK, FIRST, 0, 1000).await.unwrap(), good[..1]);
-    // The chunk has had its append stream: whoever wants to go on takes another chunk.
+    // A chunk has only one append stream, so a writer must continue in another chunk.
     let (_, error) = rig.append(CHUNK, &[1]).await.until_failed().await;
     assert_eq!(error.kind, ErrorKind::StaleEpoch);
     rig.stop().await;
@@ -190,7 +190,7 @@ async fn of_an_item_that_comes_slowly_frames_are_acknowledged_before_its_end() {
     stream.send_raw(append_item::announce(append_item::FRAMES, &headers).into()).await;
     let (last, others) = frames.split_last().unwrap();
     for (_, bytes) in others {
-        // The pace of the link.
+        // This simulates a slow link.
         tokio::time::sleep(Duration::from_millis(20)).await;
         stream.send_raw(bytes.clone()).await;
     }
@@ -262,7 +262,8 @@ async fn garbage_on_the_port_and_on_streams_does_no_harm() {
         let mut answer = [0];
         assert!(recv.read_exact(&mut answer).await.is_err());
     }
-    // Within an append stream: no such item, a frame header with a hostile length, and an item that is too long.
+    // Malformed input in an append stream: an unknown item, a frame header with an invalid length, and an item that is
+    // too long.
     let item = |number, len| {
         let headers: Vec<_> = (0..number).map(|n| FrameHeader { offset: n * len, len, digest: [0; 32] }).collect();
         append_item::announce(append_item::FRAMES, &headers)
@@ -305,7 +306,7 @@ async fn a_copy_takes_nothing_damaged_and_uses_what_is_good_of_every_source() {
     let nothing = rig.read(3, CHUNK, SECOND, 0, len).await.unwrap_err();
     assert_eq!(nothing.kind(), ErrorKind::BadReplica);
 
-    // Damaged in different places, the two make one whole copy.
+    // The two sources are damaged in different places, so together they give an intact copy.
     rig.order_all(&[3], copy(&[1, 2]));
     let copied = Outcome::Copied { chunk: CHUNK, epoch: SECOND, len };
     rig.outcome(3, |outcome| *outcome == copied).await;
@@ -329,8 +330,8 @@ async fn damage_that_a_verification_finds_is_reported_and_leaves_the_digests() {
     rig.stop().await;
 }
 
-/// A heartbeat is due every ten seconds. Eight orders, one after the other, would take more than a minute if each, and what
-/// became of it, waited for the next one.
+/// A heartbeat is due every ten seconds. Eight consecutive orders would take more than a minute if each order and each
+/// outcome waited for the next heartbeat.
 #[tokio::test(flavor = "multi_thread")]
 async fn what_the_leader_wants_done_and_waits_for_does_not_wait_for_a_heartbeat() {
     let rig = Rig::start_seldom_heard().await;
@@ -365,7 +366,7 @@ async fn a_seal_that_cannot_be_fulfilled_is_a_bad_replica_and_goes_by_order() {
     let short = |epoch| Outcome::Short { chunk: CHUNK, epoch, len: 1000 };
     rig.order_all(&[1], Order::Seal { chunk: CHUNK, epoch: SECOND, len: 2000 });
     rig.outcome(1, |outcome| *outcome == short(SECOND)).await;
-    // Asked to read it again, it says the same; and it serves what it has.
+    // A verification reports the same again, and the replica still serves the bytes that it has.
     let third = SECOND.next();
     rig.order_all(&[1], Order::Verify { chunk: CHUNK, epoch: third, len: 2000 });
     rig.outcome(1, |outcome| *outcome == short(third)).await;
@@ -400,7 +401,7 @@ async fn orders_of_a_deposed_leader_are_ignored() {
     let term = rig.term();
     rig.set_term(term - 1);
     rig.order_all(&[1], Order::Delete { chunk: CHUNK, epoch: SECOND });
-    // The second heartbeat from here is composed after the answer to the first has been heard.
+    // The datanode builds the second heartbeat from now after it has received the reply to the first.
     rig.next_heartbeats(1, 3).await;
     assert_eq!(rig.read(1, CHUNK, FIRST, 0, 1000).await.unwrap(), frames);
     rig.set_term(term + 1);
@@ -481,7 +482,7 @@ async fn a_writer_that_is_to_move_is_told_and_what_it_wrote_stays() {
     assert_eq!(stream.event().await, AppendEvent::Ready);
     stream.send_frames(&frames).await;
     stream.until_written(4000).await;
-    // Of an epoch before this one: means nothing.
+    // An order with an earlier epoch has no effect.
     rig.order_all(&[2], Order::EndAppends { chunk: CHUNK, epoch: Epoch(0) });
     rig.next_heartbeats(2, 3).await;
     stream.send_sync().await;
@@ -511,7 +512,7 @@ async fn a_scrub_that_is_wished_for_verifies_everything_and_finds_the_damage() {
     let done = rig.heard(1, |heartbeat| heartbeat.scrub.asked_s > 0 && heartbeat.scrub.left_chunks == 0).await.scrub;
     assert_eq!((done.chunks, done.bytes, done.damaged), (2, 4000, 1));
     assert!(done.oldest_s >= done.asked_s);
-    // The same wish again begins nothing, over a restart either.
+    // Repeating the request does not restart the scrub, even after a restart.
     rig.stop_node(1).await;
     rig.start_node(1).await;
     rig.next_heartbeats(1, 3).await;
@@ -562,7 +563,7 @@ async fn a_volume_is_added_and_emptied_by_an_administrator_only() {
 async fn a_namenode_that_has_moved_is_found_where_the_configuration_says() {
     let mut rig = Rig::start(1).await;
     rig.stop_node(1).await;
-    // As the group named it before, at an address where nobody is any more.
+    // The saved list of namenodes has an old address at which nothing answers.
     let nobody = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let learnt = format!(
         "[[namenodes]]\nid = {}\nname = \"nn1\"\naddr = \"{}\"\n",
@@ -570,7 +571,7 @@ async fn a_namenode_that_has_moved_is_found_where_the_configuration_says() {
         nobody.local_addr().unwrap()
     );
     std::fs::write(rig.data_dir(1).join("namenodes.toml"), learnt).unwrap();
-    // Returns when it has been heard.
+    // This returns when the namenode has received a heartbeat.
     rig.start_node(1).await;
     rig.stop().await;
 }

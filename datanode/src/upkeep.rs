@@ -1,5 +1,6 @@
-//! What has to be done again and again: syncing what nobody asked to sync, looking how much room there
-//! is, emptying the trash.
+//! Periodic maintenance: background syncs, free space, purging the trash, unlocking volumes and detecting hung disks.
+//!
+//! The trash expires only by a clock that has been compared with the leader's.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,10 +15,11 @@ use tracing::warn;
 use crate::node::Node;
 use crate::store::Store;
 
-/// As long as the kernel lets a process hang before it says so. A disk that is only busy answers sooner.
+/// This equals the kernel's timeout for hung tasks. A disk that is only busy responds sooner.
 const HANGS: Duration = Duration::from_secs(120);
 
-/// Replicas that `check_indexed` checks between two pauses, and a pause as a multiple of their time.
+/// The number of replicas that `check_indexed` checks between two pauses, and the pause as a multiple of the time that
+/// they took.
 const CHECK_BATCH: usize = 64;
 const CHECK_PAUSE_FACTOR: u32 = 4;
 
@@ -37,7 +39,7 @@ pub async fn check_indexed(store: &Arc<Store>) {
     }
 }
 
-/// Keeps written bytes from staying unsynced for longer than the interval and one sync, but for late replicas.
+/// Syncs written bytes within the sync interval plus the duration of one sync. Lazily synced replicas may wait longer.
 pub async fn sync_lazily(node: Arc<Node>, stop: CancellationToken) {
     let mut rounds = Rounds::every(node.config.sync_interval_ms, stop);
     while rounds.next().await {
@@ -47,7 +49,7 @@ pub async fn sync_lazily(node: Arc<Node>, stop: CancellationToken) {
     }
 }
 
-/// Keeps the numbers in heartbeats fresh and the trash within its time, and closes idle extra connections.
+/// Refreshes the figures for heartbeats, purges expired trash, and closes idle extra connections.
 pub async fn maintain_volumes(node: Arc<Node>, stop: CancellationToken) {
     let mut rounds = Rounds::every(node.config.heartbeat_interval_ms, stop);
     while rounds.next().await {
@@ -86,9 +88,9 @@ pub async fn unlock_volumes(node: Arc<Node>, stop: CancellationToken) {
     }
 }
 
-/// Returns when a disk has not answered for `HANGS`, which not even an error ends: a cloud's volume or a failing controller
-/// can be so. It holds every thread that asks for anything of it, and in the end all that the process has. Only a node
-/// that ends is taken for dead, and has its replicas copied.
+/// Returns when a disk has not responded for `HANGS`, not even with an error. A cloud volume or a failing controller
+/// can hang like that. Such a disk blocks every thread that uses it, and eventually all threads of the process. The
+/// datanode must then exit, because only then does the leader consider it dead and copy its replicas.
 pub async fn find_hanging(store: &Arc<Store>) -> anyhow::Error {
     find_hanging_for(store, HANGS).await
 }
@@ -119,7 +121,7 @@ impl Rounds {
         Rounds { ticks, stop }
     }
 
-    /// Waits for the next round; `false` once everything stops.
+    /// Waits for the next round. Returns `false` at shutdown.
     async fn next(&mut self) -> bool {
         tokio::select! {
             () = self.stop.cancelled() => false,

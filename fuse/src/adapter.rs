@@ -1,10 +1,11 @@
-//! Where the fuser library stops: each request becomes a call of [`Fs`], each result a reply.
+//! The boundary to the fuser library: each request becomes a call of [`Fs`], and each result a reply. This module makes
+//! no decisions about files.
 //!
-//! A request is copied out of the session's buffer, which is used again at once, and becomes a task as soon as it has
-//! to wait: the threads of the session never wait for the cluster. Nothing here decides anything about files.
+//! A request is copied out of the session's buffer, which is reused at once, and becomes a task as soon as it has to
+//! wait. The session's threads therefore never wait for the cluster.
 //!
-//! The kernel is notified of two things: that pages are old, after a lock was had, and that attributes are, when others
-//! change them. Whoever adds to that must do it like that from a thread of its own that holds no lock: the kernel may
+//! The mount notifies the kernel when pages are stale, as after taking a lock, and when other clients change
+//! attributes. Any new notification must also come from a separate thread that holds no lock, because the kernel may
 //! have to finish a request of this mount first.
 
 mod answer;
@@ -463,7 +464,7 @@ impl Filesystem for Adapter {
         reply: ReplyEmpty,
     ) {
         let handle = handle_in(fh);
-        // Noted before the next request is taken: that may be for a lock which goes with this handle.
+        // Record this before the next request is read, because that may ask for a lock which this release frees.
         let ending = self.fs.end_locks(handle);
         let call = call!("release", request, ino);
         let release = move |fs: Arc<Fs>| async move {
@@ -546,7 +547,7 @@ impl Filesystem for Adapter {
 
     fn fsyncdir(&self, request: &Request, ino: INodeNo, _: FileHandle, _datasync: bool, reply: ReplyEmpty) {
         let (call, inode) = (call!("fsyncdir", request, ino), self.inode(ino));
-        // Most kernels pass on no `syncfs`, and none says anything before it unmounts.
+        // Most kernels do not pass on `syncfs`, and none announces an unmount.
         let all = ino == INodeNo::ROOT;
         let sync = move |fs: Arc<Fs>| async move {
             fs.end_sync(inode, if all { fs.store_all().await } else { fs.sync_names(inode).await })
@@ -604,8 +605,7 @@ impl Filesystem for Adapter {
         self.start(call, |fs| async move { fs.remove_xattr(who, inode, &name).await }, empty(reply));
     }
 
-    // What this file system does not have. The kernel then answers by itself, mostly with EOPNOTSUPP, and does
-    // not ask again.
+    // Unsupported operations. The kernel then answers them itself, mostly with EOPNOTSUPP, and does not ask again.
 
     fn ioctl(
         &self,

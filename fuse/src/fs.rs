@@ -1,7 +1,7 @@
-//! The operations of the mount, over [`dfs_client::Dfs`].
+//! The operations of the mount, on top of [`dfs_client::Dfs`].
 //!
-//! One method for each thing that the kernel asks, in terms of inodes, names and handles; `fuser` is unknown
-//! here. Inode numbers are the cluster's and are never used again.
+//! Each kernel request has one method, in terms of inodes, names and handles. This module does not use `fuser`. Inode
+//! numbers are those of the cluster, and are never reused.
 
 pub mod admission;
 mod attributes;
@@ -64,7 +64,7 @@ use targets::Targets;
 use crate::ledger::Ledger;
 use crate::options::MountOptions;
 
-/// Everything a mount knows while it lasts.
+/// The state of a mount.
 pub struct Fs {
     dfs: Dfs,
     /// The directory that is the top of the mount.

@@ -1,8 +1,8 @@
-//! The mount: a cluster as a directory of this machine, through FUSE.
+//! The FUSE mount, which shows a cluster as a directory of this machine.
 //!
-//! What applications may rely on is promised in `SEMANTICS.md`. From the outside in: `mount` checks the
-//! mount point, starts the session and ends it; `adapter` is where the fuser library stops and only
-//! translates; `fs` does the operations with [`dfs_client::Dfs`]. `restart` replaces the process that does all this.
+//! `SEMANTICS.md` specifies what applications may rely on. `mount` checks the mount point, and starts and ends the
+//! session. `adapter` translates between the fuser library and `fs`, which implements the operations with
+//! [`dfs_client::Dfs`]. `restart` replaces the process that does all this.
 
 mod adapter;
 mod fs;

@@ -1,4 +1,7 @@
-//! One mount from its beginning to its end.
+//! The life cycle of a mount: it checks the mount point, mounts, serves and unmounts.
+//!
+//! Every orderly end admits no more calls, stores the acknowledged changes and closes the session, even if unmounting
+//! fails.
 
 pub mod ending;
 pub mod mountinfo;
@@ -41,10 +44,10 @@ use ending::Patience;
 /// How much longer than the client's own deadline an operation may take before it is answered without the client.
 const DEADLINE_MARGIN: Duration = Duration::from_secs(10);
 
-/// How long programs that have files open on a detached mount may go on with them.
+/// How long programs may keep using their open files on a detached mount.
 const LINGER: Duration = Duration::from_secs(2);
 
-/// What is decided when the directory is mounted, and holds for every later worker.
+/// The facts that are fixed when the directory is mounted, and that apply to every later worker.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Site {
     /// Without symlinks. A `PathBuf` could be serialized only if it is UTF-8.
@@ -197,7 +200,8 @@ impl Mount {
     }
 }
 
-/// The directory that becomes the top of the mount. It is held by its number: renamed, it stays the top.
+/// Resolves the directory that becomes the top of the mount. The mount keeps its inode number, so it stays the top
+/// after a rename.
 async fn top(dfs: &Dfs, subdir: &Path) -> anyhow::Result<Attr> {
     let shown = subdir.display();
     ensure!(subdir.is_absolute(), "a cluster path must begin with a slash: {shown}");

@@ -19,20 +19,20 @@ pub const READ_ONLY_KEY: &str = "x-dfs-read-only-key";
 pub struct MountOptions {
     pub mountpoint: PathBuf,
     pub read_only: bool,
-    /// Lets other users than the one who mounts in; permission bits decide what they may do.
+    /// Gives other users access to the mount. Permission bits decide what they may do.
     pub allow_other: bool,
     /// Honour set-user-id and set-group-id bits.
     pub suid: bool,
     /// Honour device files.
     pub dev: bool,
-    /// Run programs from it.
+    /// Allow the execution of programs.
     pub exec: bool,
     /// The path of the directory in the cluster that is the top of the mount; `/` for all of it.
     pub subdir: PathBuf,
     pub squash: Squash,
     /// What `df` and `/proc/mounts` show as the source. No commas.
     pub fsname: String,
-    /// Threads that take requests from the kernel. They only copy; the tokio runtime does the work.
+    /// The threads that read requests from the kernel. They only copy, and the tokio runtime does the work.
     pub threads: usize,
     /// The client's deadline for one operation; `None` for a `hard` mount, whose calls wait for ever.
     pub op_deadline: Option<Duration>,
@@ -57,7 +57,7 @@ pub struct MountOptions {
 }
 
 impl MountOptions {
-    /// The defaults: everybody may use root's mounts, nobody else the mounts of others.
+    /// The default options. All users may access a mount by root, and only its owner may access any other mount.
     pub fn new(mountpoint: impl Into<PathBuf>) -> MountOptions {
         MountOptions {
             mountpoint: mountpoint.into(),

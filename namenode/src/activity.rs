@@ -1,4 +1,7 @@
-//! The counters behind `dfs top`: in memory, bounded, and never replicated.
+//! The counters behind `dfs top`, by client, top-level directory and datanode.
+//!
+//! The counters live in memory and are never replicated. Their tables are bounded. The lock is not held while a request
+//! reads rows: what the caches lack is returned as [`Unresolved`] for the caller to complete.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
@@ -15,10 +18,10 @@ use dfs_proto::{InodeId, Name, NodeId, PeerIdentity, SessionId, SnapshotId};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// What one request has done.
+/// The work that one request has done.
 pub struct Work {
     pub session: SessionId,
-    /// By the inode that it concerned, if any.
+    /// The work, by the inode that it concerned, if any.
     pub loads: Vec<(Option<InodeId>, Load)>,
     /// The links that the request or its reply revealed.
     pub links: Vec<Link>,
@@ -97,7 +100,7 @@ impl Accounts {
         Accounts { started: now, counters: Mutex::default(), datanodes: Mutex::default() }
     }
 
-    /// Counts a request. Returns `None` if the caches had everything, which is the rule.
+    /// Counts a request. Returns `None` if the caches had everything needed, which is the usual case.
     pub fn record(&self, term: u64, peer: PeerIdentity, addr: IpAddr, work: Work, now: Instant) -> Option<Unresolved> {
         let mut counters = self.counters.lock();
         if std::mem::replace(&mut counters.term, term) != term {
@@ -183,7 +186,7 @@ impl Accounts {
         (total, clients)
     }
 
-    /// By path. Drops the counters of directories that are no longer in the root.
+    /// The counters by path. Drops those of directories that are no longer in the root.
     pub fn directories(&self, view: &dyn View) -> Result<Vec<DirectoryActivity>, Fault> {
         let fixed_path = |inode| match inode {
             UNKNOWN => Some(Vec::new()),
@@ -211,7 +214,7 @@ impl Accounts {
         Ok(found)
     }
 
-    /// Forgets the datanodes that were removed from the cluster.
+    /// The counters by datanode. Drops those of datanodes that were removed from the cluster.
     pub fn datanodes(&self, is_removed: impl Fn(NodeId) -> bool, now: Instant) -> Vec<DatanodeActivity> {
         let mut datanodes = self.datanodes.lock();
         datanodes.retain(|node, _| !is_removed(*node));

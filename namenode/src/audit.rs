@@ -22,15 +22,15 @@ use self::file::LogFiles;
 pub use self::record::{Outcome, Record};
 use crate::namenode::Namenode;
 
-/// A crash of the leader loses the records of about this long.
+/// If the leader crashes, it loses the records of about this interval.
 const WRITE_EVERY: Duration = Duration::from_millis(200);
 
-/// Memory for records that wait: about 100,000 ordinary ones.
+/// The memory limit for queued records: about 100,000 ordinary ones.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
 
 pub struct Audit {
     queue: Mutex<Queue>,
-    /// With the term in which it was filled. Names may have changed under another leader since.
+    /// The path cache, with the term in which it was filled. Names may have changed under another leader since.
     paths: Mutex<(u64, Paths)>,
     /// Held while writing, which keeps the records in order.
     files: Mutex<LogFiles>,
@@ -83,7 +83,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
     }
 }
 
-/// Writes the records that wait.
+/// Writes the queued records.
 pub async fn flush(namenode: &Arc<Namenode>) {
     let is_idle = {
         let queue = namenode.process.audit.queue.lock();
@@ -101,7 +101,7 @@ fn write(namenode: &Namenode) {
     let mut files = audit.files.lock();
     let Queue { records, dropped, .. } = std::mem::take(&mut *audit.queue.lock());
     let lost = dropped + records.len() as u64;
-    // The rest of a nearly full disk belongs to the metadata.
+    // The remaining space on a nearly full disk is reserved for the metadata.
     if namenode.process.reserve.is_short() {
         audit.queue.lock().dropped += lost;
         return;

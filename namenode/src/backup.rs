@@ -1,4 +1,7 @@
 //! Backup files, and the restore of a namenode from one. `CONSISTENCY.md`, section 13.
+//!
+//! The rows of a file count as verified only after the reader has reached its end. A restore needs a stopped namenode
+//! without metadata. It builds the stores in a staging directory, so a failed restore leaves no state.
 
 mod file;
 mod full;

@@ -1,4 +1,7 @@
 //! The namenode's configuration file, `namenode.toml`.
+//!
+//! Relative paths in it are relative to the file's directory. [`Config::check`] rejects settings that cannot work
+//! before the namenode opens anything.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -16,14 +19,14 @@ use crate::leader::Patience;
 use crate::raft::Member;
 use crate::store::tuning::{CACHE_BYTES_MIN, THREADS_MAX, THREADS_MIN, Tuning};
 
-/// Everything a namenode is told from outside. An unknown key in the file is an error, because a
-/// misspelt setting that is silently ignored is worse than a refused start.
+/// The configuration of a namenode. An unknown key in the file is an error, because silently ignoring a misspelt
+/// setting is worse than refusing to start.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
-    /// This namenode's number; never used again for another machine or another disk.
+    /// This namenode's ID. It is never reused for another machine or another disk.
     pub node: u64,
-    /// For people and logs.
+    /// The name shown to users and in logs.
     pub name: String,
     /// The cluster's id: 32 hexadecimal digits.
     pub cluster: String,
@@ -31,11 +34,11 @@ pub struct Config {
     /// UDP address of the meta plane: clients and datanodes.
     #[serde(with = "dfs_rpc::address")]
     pub listen: SocketAddr,
-    /// UDP address of the Raft plane: the other namenodes. An endpoint of its own, so that a crowd of
-    /// clients cannot delay an election.
+    /// UDP address of the Raft plane, for the other namenodes. It is a separate endpoint, so that client load cannot
+    /// delay an election.
     #[serde(with = "dfs_rpc::address")]
     pub raft_listen: SocketAddr,
-    /// All namenodes; this one may be among them and is then skipped when dialling.
+    /// All namenodes. The list may include this one, which then does not connect to itself.
     #[serde(default)]
     pub peers: Vec<Peer>,
     pub tls: TlsFiles,
@@ -46,7 +49,7 @@ pub struct Config {
     /// Log entries applied since the last snapshot before the next one is taken.
     #[serde(default = "default_snapshot_log_entries")]
     pub snapshot_log_entries: u64,
-    /// Entries kept behind a snapshot, for followers that are only a little behind.
+    /// Log entries that are kept after a snapshot, for followers that are only a little behind.
     #[serde(default = "default_log_keep_entries")]
     pub log_keep_entries: u64,
     /// The node's addresses in other networks.
@@ -58,12 +61,12 @@ pub struct Config {
     /// The top-level keys that begin with `http` or `slow`.
     #[serde(skip)]
     pub monitoring: Settings,
-    /// What its connections go over; a file does not say, and it is UDP.
+    /// The transport of the connections. The file cannot set it, and it defaults to UDP.
     #[serde(skip)]
     pub network: Network,
 }
 
-/// The resources of the metadata store. A setting that is absent follows the machine.
+/// The resources of the metadata store. An absent setting gets a default that suits the machine.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct StoreSettings {
@@ -79,7 +82,7 @@ pub struct StoreSettings {
 pub struct Peer {
     pub id: u64,
     pub name: String,
-    /// Its meta plane.
+    /// The address of its meta plane.
     #[serde(with = "dfs_rpc::address")]
     pub addr: SocketAddr,
     #[serde(with = "dfs_rpc::address")]
@@ -90,26 +93,26 @@ pub struct Peer {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Timers {
-    /// Leader to followers. Every append, with data or not, also times out after so long, so it has to
-    /// exceed the transfer of one payload and a follower's flush.
+    /// The interval between the leader's heartbeats to its followers. It is also the timeout of every append, with or
+    /// without data, so it must exceed the time to transfer one payload plus a follower's flush.
     pub heartbeat_interval_ms: u64,
-    /// A follower stands for election after `election_timeout_max_ms` plus one or two heartbeats, and again, if nobody
-    /// was elected, after a time that it draws between the two. Must be the same on all namenodes: the leader's lease
-    /// is half of the followers' maximum.
+    /// A follower starts an election after `election_timeout_max_ms` plus one or two heartbeats. If no leader is
+    /// elected, it tries again after a random time between the two timeouts. The timeouts must be the same on all
+    /// namenodes, because the leader lease is half of the followers' maximum.
     pub election_timeout_min_ms: u64,
     pub election_timeout_max_ms: u64,
-    /// A session ends when it was not renewed for so long. Goes into the cluster's state at genesis.
+    /// A session ends if it is not renewed for this long. Genesis stores the value in the cluster's state.
     pub session_lease_ms: u64,
-    /// A datanode silent for so long gets no new chunks.
+    /// A datanode that is silent for this long gets no new chunks.
     pub datanode_suspect_ms: u64,
-    /// A datanode silent for so long has its replicas copied again, if its machine says that nobody listens at its
-    /// address: the process has ended. Longer than one takes to be started again; no longer than `datanode_dead_ms`, or
-    /// it changes nothing.
+    /// Repair copies the replicas of a datanode that is silent for this long, if its machine reports that the port is
+    /// closed, which means that the process has ended. The value should exceed the time for a restart. It has no effect
+    /// if it exceeds `datanode_dead_ms`.
     pub datanode_vanished_ms: u64,
-    /// A datanode silent for so long has its replicas copied again.
+    /// Repair copies the replicas of a datanode that is silent for this long.
     pub datanode_dead_ms: u64,
-    /// A chunk has been mostly dead for so long before what lives in it is copied elsewhere: of one that is being
-    /// overwritten even less will live soon.
+    /// How long a chunk must have been mostly dead before it is compacted. A chunk that is being overwritten will soon
+    /// have even less live data.
     pub compaction_after_ms: u64,
     /// How long a small chunk exists before it may be merged with others. Much small data is deleted sooner.
     pub merge_after_ms: u64,
@@ -135,7 +138,7 @@ impl Default for Timers {
 }
 
 impl Timers {
-    /// How long which silence of a datanode is borne.
+    /// The timeouts for silent datanodes.
     pub fn patience(&self) -> Patience {
         Patience {
             suspect: Duration::from_millis(self.datanode_suspect_ms),
@@ -154,7 +157,7 @@ fn default_log_keep_entries() -> u64 {
 }
 
 impl Config {
-    /// Reads the file; relative paths in it are meant relative to the file's folder.
+    /// Reads the file. Relative paths in it are relative to the file's directory.
     pub fn load(path: &Path) -> anyhow::Result<Config> {
         let text = dfs_rpc::config_file::read(path).with_context(|| format!("cannot read {}", path.display()))?;
         let base = path.parent().unwrap_or(Path::new("."));
@@ -228,7 +231,7 @@ impl Config {
     /// This node as a member of the group.
     pub fn member(&self) -> Member {
         let listens = Member { addr: self.listen, name: self.name.clone(), raft_addr: Some(self.raft_listen) };
-        // One that listens on every address says among the peers where others reach it.
+        // A namenode that listens on every address has its reachable address in the list of peers.
         self.peer(self.node).unwrap_or(listens)
     }
 

@@ -1,4 +1,7 @@
 //! Starts the web console, and gives it this namenode's view of the cluster.
+//!
+//! `dfs_console` renders the pages. This module supplies their data, forwards requests to other namenodes, and sets up
+//! the HTTP server. The server uses HTTPS unless it listens on a loopback address and has no configured certificate.
 
 mod browse;
 mod claims;
@@ -41,14 +44,15 @@ use crate::namenode::Namenode;
 use crate::server::groups::spread::find_leader;
 use crate::server::{admin, group, safe_mode, status, stripes};
 
-/// For another namenode to provide a page. It may itself wait for a quorum and for the others' disks.
+/// How long another namenode may take to provide a page. It may itself wait for a quorum and for the others' disks.
 const PAGE_DEADLINE: Duration = Duration::from_secs(3);
 /// As long as `dfs status` waits for a namenode's disk.
 const DISK_DEADLINE: Duration = Duration::from_secs(1);
 
 const SNAPSHOTS_SHOWN: usize = 200;
 
-/// Makes the console of a namenode that serves HTTP at `http`, or not at all. The caller runs it.
+/// Creates the console. `http` is the address at which the namenode serves HTTP, if it does. The caller runs the
+/// console.
 pub fn create(
     namenode: &Arc<Namenode>,
     endpoint: &Endpoint,

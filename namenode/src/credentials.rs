@@ -1,4 +1,7 @@
 //! What a namenode keeps in memory about certificates: which are revoked or disabled, and when those in use expire.
+//!
+//! The revoked and confirmed keys are copies of rows, and an older copy never replaces a newer one. The expiry reports
+//! come from the certificates' holders; they are bounded and not replicated.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +20,8 @@ use tokio::time::Instant;
 use crate::audit::Record;
 use crate::namenode::Namenode;
 
-/// A datanode, and a client whose certificate expires soon, reports every few seconds. After this long it no longer runs.
+/// Datanodes, and clients whose certificates expire soon, report every few seconds. One that is silent for this long
+/// has stopped.
 const REPORT_KEPT: Duration = Duration::from_secs(60);
 
 /// A holder that was sent a renewed certificate and still has the old one may run only daily, as the backup does. Its

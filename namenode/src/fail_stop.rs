@@ -1,13 +1,15 @@
-//! The latch that ends the process when a store cannot be trusted any more.
+//! The latch that stops the process when a store can no longer be trusted.
+//!
+//! Any task can set the latch, and nothing resets it.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
 use tokio::sync::watch;
 
-/// Set once, by whoever meets a failed write, a failed sync or a damaged row. A node that goes on after
-/// that could acknowledge what it has not stored: a second fsync may succeed without having written
-/// what the first one lost. So the first failure is final and `run` ends with its reason.
+/// Set by the first task that meets a failed write, a failed sync or a damaged row. A node that continued could
+/// acknowledge data that it has not stored, because a second fsync may succeed without writing what the first one lost.
+/// The first failure is therefore final, and `run` ends with its reason.
 #[derive(Clone, Debug)]
 pub struct FailStop(Arc<watch::Sender<Option<String>>>);
 
@@ -43,7 +45,7 @@ impl FailStop {
         self.0.borrow().clone()
     }
 
-    /// Returns when something failed, with the reason.
+    /// Waits for a failure, and returns its reason.
     pub async fn failed(&self) -> String {
         let mut receiver = self.0.subscribe();
         loop {

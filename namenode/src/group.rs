@@ -1,4 +1,8 @@
-//! Changes of the group of namenodes, one at a time. `raft::plan` decides what they consist of.
+//! Runs membership changes of the Raft group on the leader. `raft::plan` decides their steps.
+//!
+//! Only one change runs at a time. The running change is soft state, so the caller repeats its request after an
+//! election. The leader also completes interrupted changes, records the members' disks and addresses, and has their
+//! states compared.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,13 +20,13 @@ use tracing::{info, warn};
 use crate::namenode::Namenode;
 use crate::raft::{Change, Picture, Steps, plan};
 
-/// How long one request waits for a change; whoever asked asks again then. Below the time that a request may take.
+/// How long one request waits for a change before the caller has to ask again. It is shorter than a request's deadline.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Between two comparisons of the states; each is an entry of the log.
+/// The interval between comparisons of the members' states. Each comparison is a log entry.
 const CHECK_PERIOD: Duration = Duration::from_secs(10);
 
-/// The change that runs at this leader, if one does. Soft state: a new leader is asked again.
+/// The change that this leader is running, if any. It is soft state: the caller asks a new leader again.
 #[derive(Default)]
 pub struct Changes {
     running: Mutex<Option<Running>>,
@@ -33,7 +37,7 @@ pub struct Changes {
 #[derive(Clone)]
 struct Running {
     change: Change,
-    /// Entries that the newcomer lacks.
+    /// The number of log entries that the new member lacks.
     lacks: Arc<AtomicU64>,
     outcome: watch::Receiver<Option<Result<(), WireError>>>,
 }
@@ -52,7 +56,7 @@ impl Running {
 }
 
 impl Changes {
-    /// Whether it is time to compare the states; then the next time is set.
+    /// Whether it is time to compare the states. If so, schedules the next comparison.
     fn is_due(&self) -> bool {
         let mut checked = self.checked.lock();
         let due = checked.is_none_or(|at| at.elapsed() >= CHECK_PERIOD);
@@ -62,16 +66,17 @@ impl Changes {
         due
     }
 
-    /// In words, what runs.
+    /// A description of the running change.
     pub fn words(&self) -> Option<String> {
         self.running.lock().as_ref().filter(|running| !running.has_ended()).map(Running::words)
     }
 }
 
-/// Starts a change, or joins it if it runs already, and waits for its end.
+/// Starts a change, or joins it if it is already running, and waits for it to end.
 ///
 /// # Errors
-/// `Unavailable` if it takes longer, or another one runs; what `raft::plan` refuses; what the steps fail with.
+/// `Unavailable` if the change takes too long or another one is running. Also the errors of `raft::plan` and of the
+/// steps.
 pub async fn change(namenode: &Arc<Namenode>, change: Change) -> Result<(), WireError> {
     namenode.leading()?;
     let mut outcome = {
@@ -136,7 +141,7 @@ async fn run(namenode: &Arc<Namenode>, change: &Change, lacks: &AtomicU64) -> Re
         lacks.store(0, Ordering::Relaxed);
     }
     if steps.voters.is_some() {
-        // Much may have happened while the newcomer caught up.
+        // The group may have changed while the new member caught up.
         if let Some(voters) = self::steps(namenode, change)?.voters {
             namenode.consensus.set_voters(voters).await?;
         }
@@ -158,7 +163,7 @@ fn steps(namenode: &Arc<Namenode>, change: &Change) -> Result<Steps, WireError> 
     plan(change, &Picture { standing: &standing, used: &used, reachable: &reachable })
 }
 
-/// Every number that was ever used, and whether it is used up.
+/// Every namenode ID that was ever used, and whether it is retired.
 pub fn used(namenode: &Namenode) -> Result<BTreeMap<u64, bool>, WireError> {
     let ids = namenode.read(rows::namenode_ids)?;
     let mut used: BTreeMap<u64, bool> = ids.0.iter().map(|row| (row.node.0, row.retired)).collect();
@@ -168,7 +173,7 @@ pub fn used(namenode: &Namenode) -> Result<BTreeMap<u64, bool>, WireError> {
     Ok(used)
 }
 
-/// Has the states compared now and then, unless nothing has been done since.
+/// Has the members' states compared periodically, unless nothing was applied since the last comparison.
 async fn check_state(namenode: &Arc<Namenode>) -> Result<(), WireError> {
     let last = namenode.state.checks().last().map_or(0, |(index, _)| *index);
     if namenode.consensus.standing().applied_index == last || !namenode.changes.is_due() {
@@ -177,8 +182,8 @@ async fn check_state(namenode: &Arc<Namenode>) -> Result<(), WireError> {
     namenode.propose(Body::CheckState).await.map(|_| ())
 }
 
-/// What a leader does for the group by itself: ends a change whose leader died between its two halves, notes the
-/// disks of members, and writes down where they are now.
+/// The leader's upkeep of the group. It completes a joint configuration that an earlier leader left, and records the
+/// members' disks and current addresses.
 pub async fn tend(namenode: &Arc<Namenode>) -> Result<(), WireError> {
     if namenode.leading().is_err() || namenode.changes.words().is_some() {
         return Ok(());
@@ -193,7 +198,7 @@ pub async fn tend(namenode: &Arc<Namenode>) -> Result<(), WireError> {
     let unknown: Vec<u64> =
         standing.members.keys().copied().filter(|id| !ids.0.iter().any(|row| row.node == NodeId(*id))).collect();
     if !unknown.is_empty() {
-        // A program of before tells nothing of itself, and could not read what is written here.
+        // An older release sends no presence, and could not read these commands.
         let said: BTreeMap<_, _> =
             standing.members.keys().filter_map(|id| Some((*id, namenode.consensus.presence(*id)?.disk))).collect();
         if said.len() < standing.members.len() {

@@ -1,5 +1,6 @@
-//! What a leader keeps besides the replicated state: who is alive, what was ordered, which copies are
-//! on their way. All of it is soft: a new leader builds it again from the rows and from heartbeats.
+//! The leader's soft state, such as which datanodes are live, which orders are queued and which copies are in flight.
+//!
+//! None of it is replicated. A new leader rebuilds it from the rows and from heartbeats.
 
 mod board;
 mod check_ins;

@@ -1,8 +1,8 @@
-//! The namenode: keeps the namespace and the placement of every chunk in a replicated state machine.
+//! The namenode, which keeps the namespace and the placement of every chunk in a replicated state machine.
 //!
-//! `dfs_meta` decides, this crate acts: it replicates commands (`raft`), keeps rows (`store`), answers
-//! requests (`server`), and while it leads it watches over sessions, datanodes and replicas (`leader`,
-//! `workers`).
+//! `dfs_meta` has the metadata logic, and this crate does the I/O. It replicates commands (`raft`), stores rows
+//! (`store`) and answers requests (`server`). While a namenode is the leader, it also monitors sessions, datanodes and
+//! replicas (`leader`, `workers`).
 
 pub mod backup;
 

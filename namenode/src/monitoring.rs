@@ -1,4 +1,7 @@
 //! The namenode's readiness, and the state that it reports at each scrape.
+//!
+//! A namenode is ready if it has contact with a leader and has applied nearly all of its log. Only a leader that a
+//! majority confirms exports the metrics of the whole cluster.
 
 mod cluster;
 pub mod events;

@@ -1,4 +1,7 @@
 //! One Raft group's consensus, store and soft state on this namenode, shared by its server and its workers.
+//!
+//! Handlers and workers use [`Namenode`] to read rows and to propose commands. A failed read of the store stops the
+//! process.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -31,10 +34,10 @@ use crate::server::transactions::Transactions;
 use crate::server::upgrade::DatanodeReleases;
 use crate::store::state::{Roster, StateStore};
 
-/// A loop that ticks several times a second and did not tick for so long means that the process or the
-/// machine stood still.
+/// If a loop that ticks several times a second has not ticked for this long, the process or the machine was paused.
 const PAUSE: Duration = Duration::from_secs(2);
-/// A leader that hears nothing of a majority for so long does not call itself one: longer than an election takes.
+/// A leader that cannot reach a majority within this time does not report itself as the leader. It is longer than an
+/// election takes.
 const CONFIRM: Duration = Duration::from_secs(1);
 /// Each comparison of a shard report takes a blocking thread, and applying the log needs those too.
 const RECONCILING_MAX: usize = 4;
@@ -71,13 +74,13 @@ pub struct Namenode {
     pub reconciling: Semaphore,
     /// Limits the new replicas that are proposed at the same time.
     pub adopting: Semaphore,
-    /// Something may need a copy or a drop: look now rather than at the next tick.
+    /// Wakes the repair worker before its next tick, because a chunk may need a copy or a drop.
     pub repair_wanted: Notify,
-    /// A nameless inode waits to be taken apart.
+    /// An unlinked inode is ready to be reclaimed.
     pub reclaim_wanted: Notify,
     /// A tree was detached.
     pub removal_wanted: Notify,
-    /// A compaction may have come a step further.
+    /// A compaction may have made progress.
     pub compaction_wanted: Notify,
     /// A snapshot was removed.
     pub sweep_wanted: Notify,
@@ -85,7 +88,7 @@ pub struct Namenode {
     pub backups_changed: Notify,
     /// A session has left a journal, or a replica of one has answered.
     pub journals_wanted: Notify,
-    /// Room is scarce, and things leave the trash before their time.
+    /// Space is scarce, so entries are purged from the trash early.
     pub trash_is_short: AtomicBool,
     last_tick: Mutex<Instant>,
     /// The rows were seen without safe mode, which only an offline restore turns on.
@@ -177,12 +180,12 @@ impl Namenode {
         self.state.is_finalized()
     }
 
-    /// Reads rows as they are now. A store that cannot be read latches and ends the process.
+    /// Reads the current rows. A failed read sets the fail-stop latch, which ends the process.
     pub fn read<T>(&self, read: impl FnOnce(&dyn View) -> Result<T, Fault>) -> Result<T, WireError> {
         self.state.read(read).map_err(|fault| self.faulted(&fault))
     }
 
-    /// As `read`, on a thread where it may take a while.
+    /// As `read`, on a blocking thread.
     pub async fn read_long<T: Send + 'static>(
         self: &Arc<Self>,
         read: impl FnOnce(&dyn View) -> Result<T, Fault> + Send + 'static,
@@ -193,7 +196,7 @@ impl Namenode {
             .unwrap_or_else(|error| Err(WireError::new(ErrorKind::Internal, error.to_string())))
     }
 
-    /// The registered datanodes and their duties, from a cache.
+    /// The registered datanodes and their admin states, from a cache.
     pub fn roster(&self) -> Result<Arc<Roster>, WireError> {
         self.state.roster().map_err(|fault| self.faulted(&fault))
     }
@@ -204,12 +207,12 @@ impl Namenode {
         WireError::new(ErrorKind::Internal, fault.to_string())
     }
 
-    /// What datanodes have said last of their disks, to be compared with these rows.
+    /// Compares the datanodes' last digests with these rows.
     pub fn agreement<'a>(&'a self, view: &'a dyn View) -> Agreement<'a> {
         Agreement { nodes: &self.nodes, view, counted: BTreeMap::new() }
     }
 
-    /// Waits until the rows of this node, which leads, hold everything committed before the call.
+    /// Waits until this leader has applied everything that was committed before the call.
     pub async fn read_barrier(&self) -> Result<(), WireError> {
         if !self.lease(Moment::now()).is_zero() {
             return Ok(());
@@ -217,8 +220,8 @@ impl Namenode {
         Ok(self.consensus.read_barrier().await?)
     }
 
-    /// Who leads, as far as this node can tell. One that has been deposed or cut off without having heard of it has
-    /// itself for the leader for a while: unless it can confirm that with a majority, it names nobody.
+    /// The leader, as far as this namenode can tell. A leader that was deposed or cut off may not know that yet, so it
+    /// returns `None` unless a majority confirms it.
     pub async fn known_leader(&self) -> Option<u64> {
         let leader = self.consensus.leader();
         let is_own = leader == Some(self.process.config.node);
@@ -228,26 +231,27 @@ impl Namenode {
         leader.filter(|_| is_own || !self.consensus.has_lost_leader())
     }
 
-    /// For how long from `now` on this node certainly leads, with all that was acknowledged in its rows.
+    /// The rest of the leader lease from `now`. During it, this namenode is certain to lead, and its rows include every
+    /// acknowledged change.
     pub fn lease(&self, now: Moment) -> Duration {
         self.reign.term().map_or(Duration::ZERO, |term| self.consensus.lease(term, now))
     }
 
-    /// Called for each heartbeat and each request of a session. Without a majority this node can renew no session, so
-    /// their leases must stand still.
+    /// Called for each heartbeat and each request of a session. Without a majority this namenode can renew no session,
+    /// so the session leases must stop running.
     pub fn note_contact(&self) {
         if !self.lease(Moment::now()).is_zero() {
             self.sessions.note_contact(Instant::now());
         }
     }
 
-    /// Replicates a command and returns what it answered; refusals by the state become errors too.
+    /// Replicates a command and returns its reply. A refusal by the state machine is returned as an error.
     pub async fn propose(&self, body: Body) -> Result<Reply, WireError> {
         self.propose_keeping(body, None).await
     }
 
-    /// As `propose`. `kept` lasts until the command is applied or never will be in this reign, although nobody may be
-    /// waiting for it any more.
+    /// As `propose`. `kept` is dropped only when the command is applied or can no longer be applied in this term, even
+    /// if the caller has stopped waiting.
     pub async fn propose_keeping(&self, body: Body, kept: Option<Kept>) -> Result<Reply, WireError> {
         // Before genesis, all members are known to run this release.
         if !self.is_finalized()
@@ -259,7 +263,7 @@ impl Namenode {
         if let Some(end) = self.transactions.pause.end().filter(|_| is_client_change(&body)) {
             let term = self.leading()?;
             Box::pin(self.transactions.pause.wait(end)).await;
-            // The command may rest on the soft state of that term.
+            // The command may depend on the soft state of that term.
             if self.leading()? != term {
                 return Err(WireError::new(ErrorKind::Unavailable, "the leader has changed"));
             }
@@ -268,8 +272,8 @@ impl Namenode {
         outcome
     }
 
-    /// Called by the workers before they judge by silence. While this process stood still it heard
-    /// nobody, and that is nobody's fault.
+    /// Workers call this before they draw conclusions from silence. The time during which this process was paused must
+    /// not count against datanodes or sessions.
     pub fn notice_pause(&self) {
         let now = Instant::now();
         let pause = now.saturating_duration_since(std::mem::replace(&mut *self.last_tick.lock(), now));
@@ -282,7 +286,7 @@ impl Namenode {
         }
     }
 
-    /// How alive a datanode is.
+    /// The liveness of a datanode.
     pub fn liveness(&self, node: NodeId) -> Liveness {
         self.nodes.liveness(node, Instant::now())
     }
@@ -301,7 +305,7 @@ pub struct Agreement<'a> {
 }
 
 impl Agreement<'_> {
-    /// Whether a node has said last that it has all of a shard on its disks, sealed.
+    /// Whether the datanode's last digest of a shard shows exactly the sealed replicas that the rows count there.
     pub fn holds(&mut self, node: NodeId, shard: usize) -> Result<bool, Fault> {
         let counted = match self.counted.entry((node, shard)) {
             Entry::Occupied(known) => *known.get(),

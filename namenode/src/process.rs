@@ -1,4 +1,7 @@
-//! The parts of a namenode that belong to its process, and not to a Raft group.
+//! The parts of a namenode that belong to its process, and not to a Raft group: the configuration, the credentials, the
+//! audit log, the fail-stop latch and the limits on expensive scans.
+//!
+//! They outlast every term, and none of them is replicated.
 
 use std::sync::{Arc, OnceLock, Weak};
 
@@ -17,7 +20,8 @@ pub struct Process {
     pub fail: FailStop,
     pub audit: Audit,
     pub credentials: Credentials,
-    /// Checks the paths to datanodes. Their heartbeats open their firewalls to the metadata port, so it has another.
+    /// The endpoint that checks the paths to datanodes. It needs its own port, because the datanodes' heartbeats open
+    /// their firewalls to the metadata port.
     pub checker: Endpoint,
     /// Limits the scans for `dfs risk` and `dfs what-if` that run at the same time.
     pub diagnosing: Arc<Semaphore>,

@@ -1,4 +1,7 @@
-//! Consensus among the namenodes. openraft stops here: others see `Consensus`.
+//! Consensus among the namenodes. Only this module uses openraft; the rest of the crate uses `Consensus`.
+//!
+//! A proposal returns after its command is committed and applied on this namenode. Every namenode applies the same
+//! commands in the same order.
 //!
 //! ```text
 //! propose ─► batcher ─► openraft ─► log_store ─► store::log_writer (synced)

@@ -1,4 +1,8 @@
-//! What is left to do when a majority of the namenodes has lost its disks for good.
+//! Offline recovery after a majority of the namenodes has lost its disks for good, and the helpers that open a stopped
+//! namenode's data directory.
+//!
+//! The recovery makes one survivor a group of its own. It holds the directory's lock, so it fails while the namenode
+//! runs.
 
 use anyhow::{Context, ensure};
 use dfs_proto::{NodeId, PeerIdentity, Role, Timestamp};
@@ -7,21 +11,22 @@ use dfs_rpc::{Home, Tls};
 use crate::config::Config;
 use crate::raft;
 
-/// What a namenode that is not running knows of its group.
+/// What a stopped namenode knows about its group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Left {
-    /// Names or numbers of the other members.
+    /// The names or IDs of the other members.
     pub others: Vec<String>,
-    /// Where its log ends.
+    /// The index of its last log entry.
     pub last_index: u64,
-    /// When the last thing was done that it knows of; there may be a few entries behind that.
+    /// The time of the last applied command. The log may have a few later entries.
     pub applied_at: Timestamp,
 }
 
-/// Looks who would be given up by `recover`. Changes nothing.
+/// Reports which members `recover` would remove. Changes nothing.
 ///
 /// # Errors
-/// When the namenode runs, its folder is damaged or another's, or it never took part in a group.
+/// If the namenode is running, if its directory is damaged or belongs to another node, or if it has never been in a
+/// group.
 pub fn look(config: &Config) -> anyhow::Result<Left> {
     let home = own_folder(config)?;
     let raft::Left { others, last_index, applied_at } = raft::look(config.node, &home.contents())?;
@@ -32,8 +37,8 @@ pub fn look(config: &Config) -> anyhow::Result<Left> {
     Ok(Left { others: others.into_iter().map(name).collect(), last_index, applied_at })
 }
 
-/// Makes this namenode a group of its own, which begins when it is started. The others must not come back: two of them
-/// would be a majority of the group that they remember, until they hear of this one.
+/// Makes this namenode a group of its own, from its next start on. The other members must not return: two of them would
+/// form a majority of the old group until they heard from this one.
 ///
 /// # Errors
 /// As `look`.
@@ -49,7 +54,7 @@ pub fn create_or_open_directory(config: &Config, me: PeerIdentity) -> anyhow::Re
     prepared.create_or_open(&config.data_dir, me).context("cannot use the data directory")
 }
 
-/// The folder, locked: a running namenode has it.
+/// Opens and locks the data directory. Fails if a running namenode holds the lock.
 pub fn own_folder(config: &Config) -> anyhow::Result<Home> {
     Home::open(&config.data_dir, own_identity(config)?).context("cannot use the data directory")
 }

@@ -1,4 +1,7 @@
-//! The life of a namenode process: start, serve, stop in order.
+//! Starts a namenode, runs it, and stops it in order.
+//!
+//! The namenode runs until it is told to stop or its fail-stop latch is set. A healthy leader first tries to transfer
+//! the leadership. The data directory stays locked until nothing uses it any more.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,9 +35,9 @@ use crate::store::reserve::Reserve;
 use crate::store::state::StateStore;
 use crate::{audit, console, workers};
 
-/// What is being answered when the node is told to stop gets so long to finish.
+/// How long requests in progress get to finish when the node is told to stop.
 const DRAIN: Duration = Duration::from_secs(3);
-/// Hints between applying and the workers; see `Event`.
+/// The capacity of the channel for hints from the state machine to the workers; see `Event`.
 const EVENTS: usize = 16_384;
 
 /// Runs a namenode until `shutdown`, then stops it in order. With `rules` it also runs the web console. It sends on
@@ -89,7 +92,7 @@ async fn live(
     let built = build(config.clone(), home.disk(), &raft, Groups::new(Pool::new(meta.clone())), &fail, &tasks).await;
     let (namenode, raft_server, events) = built.map_err(|error| {
         let (folder, name) = (config.data_dir.display(), &config.name);
-        // A full disk, or rows of a newer program, are no reason to give up what is there.
+        // A full disk, or rows from a newer program, are no reason to replace the namenode.
         let is_damage = error.downcast_ref().is_some_and(StoreError::is_damage);
         error.context(match is_damage {
             true => format!(
@@ -127,7 +130,7 @@ async fn live(
     let refusal = namenode.consensus.claims().own_refusal.get();
     let failure = refusal.map(|refusal| duplicates::mark(home.path(), refusal)).or(failure);
     if failure.is_none() && namenode.consensus.standing().leads() {
-        // Sooner than the others would notice; if there is nobody to hand over to they have to.
+        // A transfer is faster than the followers' election timeout. If it fails, they wait for that timeout.
         if let Err(error) = namenode.consensus.hand_over(None).await {
             info!(%error, "stopping without transferring leadership");
         }
@@ -198,7 +201,7 @@ fn options(config: &Config, disk: u64) -> Options {
     }
 }
 
-/// Orderly shutdown. Each step ends what the next one would otherwise pull away from under it.
+/// Stops the namenode. Each step stops the users of what the next step takes away.
 async fn stop(
     namenode: &Arc<Namenode>,
     tasks: &CancellationToken,
@@ -207,7 +210,7 @@ async fn stop(
     endpoints: [Endpoint; 2],
 ) {
     info!("namenode stopping");
-    // 1. Nothing new comes in; workers end after their step, requests get the time to finish.
+    // 1. Accept nothing new. Workers end after their current step, and requests get time to finish.
     tasks.cancel();
     namenode.watches.break_streams();
     namenode.term.tokens.break_streams();
@@ -218,9 +221,9 @@ async fn stop(
     let _ = tokio::time::timeout(DRAIN, async { while workers.join_next().await.is_some() {} }).await;
     workers.shutdown().await;
     let _ = tokio::time::timeout(DRAIN, audit::flush(namenode)).await;
-    // 2. The group goes on without us; what is committed is in our log.
+    // 2. Leave Raft. The group continues without this node, whose log keeps what was committed.
     namenode.consensus.stop().await;
-    // 3. Peers are told that the connections end.
+    // 3. Close the connections, and notify the peers.
     for endpoint in endpoints {
         endpoint.close().await;
     }

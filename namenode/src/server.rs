@@ -1,4 +1,8 @@
-//! The meta plane: requests of clients, administrators and datanodes.
+//! The server of the meta plane, which answers clients, administrators and datanodes.
+//!
+//! `describe` gives each request its permitted roles and its deadline. Before a handler runs, the server checks the
+//! sender's certificate, then the scope of a restricted key, and then the state of an upgrade. This file dispatches the
+//! requests of version 0.3.0, and `added` the newer ones.
 
 mod accesses;
 pub mod activity;
@@ -72,9 +76,9 @@ use crate::namenode::Namenode;
 use crate::server::describe::Description;
 use crate::server::dispatch::{Envelope, Reply, dispatch};
 
-/// How long a request may take to arrive once its stream is open: a stream that says nothing holds a task.
+/// How long a request may take to arrive once its stream is open. A silent stream would otherwise hold a task.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
-/// How long a peer may take to take its answer.
+/// How long a peer may take to receive its reply.
 const SEND_DEADLINE: Duration = Duration::from_secs(30);
 
 pub struct Server {
@@ -195,7 +199,7 @@ async fn send_reply(peer: PeerIdentity, mut send: SendStream, reply: Result<Repl
     if let Err(error) = &reply {
         debug!(peer = %peer.id, kind = ?error.kind, %error, "request refused");
     }
-    // A peer that has gone meanwhile asks again, elsewhere or here.
+    // A peer that has disconnected will ask again, here or at another namenode.
     match tokio::time::timeout(SEND_DEADLINE, send.send(&reply)).await {
         Ok(Ok(())) => send.finish(),
         Ok(Err(_)) => {}

@@ -1,12 +1,12 @@
-//! What a namenode keeps on its disk. RocksDB stops here.
+//! The namenode's storage on disk. Only this module uses RocksDB.
 //!
-//! Two databases: the Raft log, whose every write is synced, and the state, whose writes are not (the
-//! log repeats them after a crash). They are apart because write stalls stop a whole database, and
-//! because unsynced state must not ride on each sync of the log.
+//! There are two databases. Every write to the Raft log is synced. Writes to the state are not, because the log is
+//! replayed after a crash. The two are separate because a write stall stops a whole database, and because a sync of the
+//! log must not also have to flush the state.
 //!
 //! ```text
 //! data_dir/
-//!   IDENTITY, LOCK        whose folder it is, and that one process uses it
+//!   IDENTITY, LOCK        the directory's owner, and the lock of the process that uses it
 //!   log/                  the Raft log
 //!   state/LIVE            which generation of the state is in use
 //!   state/<generation>/   the state database
@@ -41,7 +41,7 @@ pub enum StoreError {
     },
     #[error("{0}")]
     Damaged(String),
-    /// Whole, and written by a newer program.
+    /// The store is intact, but a newer program has written it.
     #[error(
         "the metadata store has format version {found}, but this program supports only up to {known}; run the \
          newer version of dfs"
@@ -50,7 +50,7 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// Whether what is stored is not what was written, rather than that it cannot be had now.
+    /// Whether the stored data is corrupt, as opposed to temporarily unavailable.
     pub fn is_damage(&self) -> bool {
         match self {
             StoreError::Damaged(_) => true,
@@ -59,11 +59,11 @@ impl StoreError {
         }
     }
 
-    /// Nothing is wrong but that the disk is full.
+    /// Whether the only problem is a full disk.
     pub fn is_no_space(&self) -> bool {
         match self {
             StoreError::Io { source, .. } => source.kind() == std::io::ErrorKind::StorageFull,
-            // RocksDB hands the system's words through, and has no kind for this one.
+            // RocksDB has no error kind for this, but passes on the system's message.
             StoreError::Db { source, .. } => source.as_ref().contains("No space left on device"),
             StoreError::Damaged(_) | StoreError::Newer { .. } => false,
         }
@@ -89,12 +89,12 @@ fn is_damage_text(text: &str) -> bool {
     !NOT_DAMAGE.iter().any(|sign| text.contains(sign))
 }
 
-/// For `map_err`: says what was being done.
+/// For `map_err`: adds the failed action.
 fn db(what: &'static str) -> impl Fn(rocksdb::Error) -> StoreError {
     move |source| StoreError::Db { what, source }
 }
 
-/// For `map_err`: says which path it was.
+/// For `map_err`: adds the path.
 fn io(path: &std::path::Path) -> impl Fn(std::io::Error) -> StoreError + '_ {
     move |source| StoreError::Io { path: path.to_owned(), source }
 }
@@ -103,8 +103,8 @@ fn io(path: &std::path::Path) -> impl Fn(std::io::Error) -> StoreError + '_ {
 /// tear an appended record, and that looks like damage to a record whose write-ahead log has already been deleted.
 const REPLACE_MANIFEST: &str = "max_manifest_file_size=1;max_manifest_space_amp_pct=0;manifest_preallocation_size=0";
 
-/// Settings that both databases share. Paranoid checks: an error while reading means damage, and a
-/// damaged node stops and is rebuilt from its peers; it never repairs itself and leads.
+/// The settings that both databases share. With paranoid checks, a read error counts as damage. A damaged node stops
+/// and is rebuilt from its peers; it must never repair itself and then lead.
 fn options() -> rocksdb::Options {
     let mut options =
         rocksdb::Options::default().get_options_from_string(REPLACE_MANIFEST).expect("RocksDB has these options");

@@ -58,7 +58,7 @@ pub fn policy(namenode: &Namenode, view: &dyn View) -> Result<Policy, Fault> {
     Policy::read(view, Hardware { volumes: namenode.nodes.median_volumes(), leader_cores: crate::cores::count() })
 }
 
-/// Adds to a chunk what its row does not say.
+/// Adds the soft state to a chunk's view.
 struct Annotator<'a> {
     namenode: &'a Namenode,
     view: &'a dyn View,

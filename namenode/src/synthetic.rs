@@ -1,4 +1,6 @@
 //! Writes the metadata of full chunks that have no data into a stopped namenode, for `cargo xtask bench scale`.
+//!
+//! It bypasses Raft, so it accepts only a cluster that has one namenode and has never had a chunk.
 
 pub mod files;
 

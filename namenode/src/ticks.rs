@@ -1,4 +1,6 @@
 //! Aligns the frequent timers of a namenode, so that an idle one wakes once for several of them.
+//!
+//! Alignment only shortens a pause, and by at most a tenth.
 
 use std::time::Duration;
 

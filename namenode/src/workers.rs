@@ -1,6 +1,7 @@
-//! What a leader does by itself, and what each namenode does for its disk. Each worker is a loop with a clock around
-//! one step; the steps do nothing on a namenode that does not lead, and nothing is lost when the lead moves between two
-//! steps.
+//! The background jobs of the leader, and a few that every namenode runs, such as the one that watches its disk.
+//!
+//! Each worker is a timed loop around one step. The leader's steps do nothing on a follower, and no work is lost if the
+//! leader changes between two steps.
 
 pub(crate) mod backups;
 mod classes;

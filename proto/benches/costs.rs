@@ -1,4 +1,4 @@
-//! What each byte and each message costs: `cargo bench -p dfs-proto`.
+//! Measures the cost per byte and per message: `cargo bench -p dfs-proto`.
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use dfs_proto::limits::FRAME_MAX;

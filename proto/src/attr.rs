@@ -1,4 +1,7 @@
-//! Attributes of an inode, and who asks for them to change.
+//! The attributes of an inode, changes to them, and the caller of a request.
+//!
+//! The encoding of `Attr` packs the kinds of extended attributes into the mode, so it is compatible with values from
+//! before those existed.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -13,7 +16,7 @@ pub mod mode_bits {
     pub const STICKY: u16 = 0o1000;
 }
 
-/// Time since 1970-01-01 UTC. `nanos` is below 1,000,000,000 and counts forward also before 1970.
+/// A time since 1970-01-01 UTC. `nanos` is below 1,000,000,000, and counts forward even for times before 1970.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug, Default)]
 pub struct Timestamp {
     pub secs: i64,
@@ -51,7 +54,7 @@ pub struct Attr {
     /// Major and minor number of a device, as the kernel encodes them; 0 otherwise.
     pub rdev: u32,
     pub size_bytes: u64,
-    /// Bytes mapped by extents (holes count nothing); `stat` shows it in 512-byte blocks.
+    /// The bytes that extents map, which excludes holes. `stat` shows it in 512-byte blocks.
     pub mapped_bytes: u64,
     pub atime: Timestamp,
     pub mtime: Timestamp,
@@ -59,13 +62,13 @@ pub struct Attr {
     pub crtime: Timestamp,
     /// Raised by every change of the file's bytes. Equal versions mean equal content.
     pub version: u64,
-    /// Copies wanted of each of the file's chunks.
+    /// The wanted number of replicas for each of the file's chunks.
     pub replication: u8,
-    /// Which kinds of extended attributes there are.
+    /// The kinds of extended attributes that the inode has.
     pub xattrs: XattrKinds,
 }
 
-/// Field by field, with mode and kinds of extended attributes in one number.
+/// Encodes field by field, with the mode and the kinds of extended attributes packed into one number.
 impl Serialize for Attr {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         (
@@ -137,7 +140,7 @@ pub enum SetTime {
     At(Timestamp),
 }
 
-/// On whose behalf a request is made. Believed from peers whose certificate says client.
+/// The user on whose behalf a request is made. Namenodes trust it from peers with a client certificate.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Caller {
     pub uid: u32,

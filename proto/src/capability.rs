@@ -1,10 +1,11 @@
 //! Signed permissions that need no stored record.
 //!
-//! A *capability* lets one client read or append one chunk for a while; datanodes check it. A *grant*
-//! proves to any leading namenode that a file was opened with permission, so that a later `chmod`
-//! does not take away what an open file may do, and no open-file table has to be replicated.
-//! Both are BLAKE3 keyed MACs under keys in the replicated state. Datanodes get the key for capabilities, which rotates.
-//! They lack the one for restricted clients, and have the leader verify those capabilities.
+//! A *capability* lets one client read or append to one chunk for a limited time, and datanodes check it. A *grant*
+//! proves to any leader that a file was opened with permission. A later `chmod` therefore does not affect an open file,
+//! and no table of open files has to be replicated.
+//!
+//! Both are BLAKE3 keyed MACs under keys in the replicated state. Datanodes get the key for capabilities, which
+//! rotates. They lack the key for restricted clients, and ask the leader to verify those capabilities.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +15,7 @@ use crate::ids::{ChunkId, InodeId, NodeId, SessionId};
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CapabilityKey {
-    /// Counted up with each rotation.
+    /// Incremented with each rotation.
     pub number: u32,
     pub secret: [u8; 32],
 }
@@ -82,7 +83,7 @@ impl Capability {
         capability
     }
 
-    /// Checks everything but who the peer is; see `check_from`.
+    /// Checks everything except the peer's identity, which `check_from` adds.
     pub fn check(&self, keys: &[CapabilityKey], chunk: ChunkId, access: Access, now: Timestamp) -> Result<(), Refusal> {
         let key = keys.iter().find(|key| key.number == self.key).ok_or(Refusal::UnknownKey)?;
         if !same(&self.mac, &self.expected_mac(key)) {
@@ -97,8 +98,8 @@ impl Capability {
         Ok(())
     }
 
-    /// `check`, and that the peer on the connection is the holder. A datanode may present a client's
-    /// capability: it forwards a chain on the client's behalf, over its own certificate.
+    /// As `check`, and also requires that the connection's peer is the holder. A datanode may present a client's
+    /// capability under its own certificate, because it forwards appends on the client's behalf.
     pub fn check_from(
         &self,
         peer: &PeerIdentity,
@@ -178,7 +179,7 @@ impl Grant {
     }
 }
 
-/// Compares in constant time: `blake3::Hash` does.
+/// Compares in constant time, through `blake3::Hash`.
 fn same(a: &[u8; 32], b: &[u8; 32]) -> bool {
     blake3::Hash::from_bytes(*a) == blake3::Hash::from_bytes(*b)
 }

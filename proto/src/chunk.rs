@@ -1,4 +1,7 @@
 //! Chunks, frames and extents: how a file's bytes map onto stored bytes.
+//!
+//! It also defines the digests of frames and replicas, which clients, datanodes and namenodes must all compute
+//! identically.
 
 use serde::{Deserialize, Serialize};
 
@@ -25,7 +28,7 @@ impl Extent {
         self.chunk_offset + self.len
     }
 
-    /// Whether the numbers can be an extent at all; checked on everything that comes off the wire.
+    /// Whether the fields form a valid extent. Receivers check this for every extent from the network.
     pub fn is_sound(&self) -> bool {
         self.len > 0
             && self.chunk_offset.checked_add(self.len).is_some_and(|end| end <= CHUNK_MAX)
@@ -44,13 +47,13 @@ impl Extent {
         })
     }
 
-    /// Whether `next` goes on exactly where this one ends, in the file and in the chunk.
+    /// Whether `next` starts exactly where this extent ends, both in the file and in the chunk.
     pub fn continues_with(&self, next: &Extent) -> bool {
         self.chunk == next.chunk && self.chunk_end() == next.chunk_offset && self.file_end() == next.file_offset
     }
 }
 
-/// Goes before each frame's bytes on the wire, and is what a chunk file's index keeps of it.
+/// Precedes each frame's bytes on the wire. A chunk file's index stores the same fields.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct FrameHeader {
     /// Where the frame starts in its chunk, in bytes.
@@ -75,9 +78,9 @@ impl FrameHeader {
     }
 }
 
-/// The checksum of a frame: BLAKE3 keyed by the chunk's id and the frame's place in it, so that right
-/// bytes in the wrong place (a swapped file, a misdirected write or read) fail like wrong bytes.
-/// The key is no secret; it only separates places.
+/// The checksum of a frame: BLAKE3, keyed by the chunk's ID and the frame's offset. Correct bytes in the wrong place,
+/// as after a swapped file or a misdirected write or read, therefore fail like corrupt bytes. The key is not secret,
+/// and only separates positions.
 pub fn frame_digest(chunk: ChunkId, offset: u32, bytes: &[u8]) -> [u8; 32] {
     *blake3::keyed_hash(&frame_key(chunk, offset), bytes).as_bytes()
 }
@@ -89,8 +92,8 @@ pub(crate) fn frame_key(chunk: ChunkId, offset: u32) -> [u8; 32] {
     key
 }
 
-/// One replica's share in the digest of its shard: datanode and namenode each combine theirs by XOR
-/// over a shard's sealed replicas and compare.
+/// One replica's contribution to the digest of its shard. The datanode and the namenode each XOR these values over the
+/// shard's sealed replicas, and compare the results.
 pub fn replica_digest(chunk: ChunkId, epoch: crate::Epoch, len: u32) -> u64 {
     let mut input = [0; 20];
     input[..8].copy_from_slice(&chunk.0.to_le_bytes());

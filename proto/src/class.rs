@@ -1,4 +1,6 @@
-//! Storage classes.
+//! Storage classes, which are labels for kinds of disks.
+//!
+//! Decoding does not validate a label, so the receiver of a message calls `Class::is_valid`.
 
 use std::fmt;
 use std::str::FromStr;

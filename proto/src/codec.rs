@@ -1,11 +1,11 @@
-//! The one place that knows bincode. Every encoded value that crosses a process boundary or outlives
-//! a process passes through here.
+//! The only module that uses bincode. Every encoded value that crosses a process boundary or outlives a process passes
+//! through here.
 //!
-//! Fixed-width little-endian integers, a byte limit that holds *before* memory is taken (without it a
-//! hostile length aborts the process), and no byte left over after decoding.
+//! Integers are fixed-width and little-endian. Decoding enforces a byte limit *before* it allocates, because a hostile
+//! length would otherwise abort the process, and it refuses trailing bytes.
 //!
-//! The functions are `#[inline(never)]`, so that a crate reuses the instances that its dependencies have compiled
-//! (see `instances.rs`).
+//! The functions are `#[inline(never)]`, so that a crate reuses the instances that its dependencies have compiled (see
+//! `instances.rs`).
 
 use std::cell::Cell;
 
@@ -26,14 +26,14 @@ pub enum CodecError {
     TooLong { found: usize, limit: usize },
 }
 
-/// Encodes any value. Fails only for one that is longer than anything that is ever read: `limits::RAFT_FRAME_MAX` bytes.
+/// Encodes any value. Fails only if the result exceeds `limits::RAFT_FRAME_MAX` bytes, which no decoder would accept.
 #[inline(never)]
 pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
     let mut bytes = SCRATCH.take();
     bytes.clear();
     bincode::serde::encode_into_std_write(value, &mut bytes, config::<RAFT_FRAME_MAX>())
         .map_err(|e| CodecError::Encode(e.to_string()))?;
-    // The library keeps to its limit only when it decodes.
+    // bincode enforces its limit only when it decodes.
     if bytes.len() > RAFT_FRAME_MAX {
         return Err(CodecError::TooLong { found: bytes.len(), limit: RAFT_FRAME_MAX });
     }
@@ -46,12 +46,12 @@ pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, CodecError> {
 }
 
 thread_local! {
-    /// Where values are encoded, as nothing says beforehand how long they become: most are short, and what grows with
-    /// them byte by byte is moved five times.
+    /// A reusable buffer for encoding, because a value's length is not known in advance. Most values are short, and a
+    /// fresh buffer would be reallocated five times as it grows.
     static SCRATCH: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
-/// Kept by each thread.
+/// The largest buffer that a thread keeps.
 const SCRATCH_MAX: usize = 16 << 10;
 
 /// Decodes a control message or a row: at most `limits::CONTROL_FRAME_MAX` bytes.

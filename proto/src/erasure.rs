@@ -1,4 +1,6 @@
-//! Erasure coding schemes.
+//! Erasure coding schemes: the numbers of data and parity chunks in a stripe. The code itself is in `erasure/code.rs`.
+//!
+//! Decoding does not validate a scheme, so the receiver of a message calls `Scheme::is_valid`.
 
 mod code;
 

@@ -1,4 +1,6 @@
-//! The error that crosses the wire: coarse, prescriptive, with the reason in words.
+//! The error that is sent over the network.
+//!
+//! Its kind is coarse, and tells the caller how to react. Its message gives the reason in words.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// the exit code at the command line. The few refusals that callers recognise by their message are in `refusals.rs`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, Debug)]
 pub enum ErrorKind {
-    // Answers about the namespace, each one errno.
+    // Errors about the namespace, each of which maps to one errno.
     NotFound,
     Exists,
     NotADirectory,
@@ -14,7 +16,7 @@ pub enum ErrorKind {
     NotEmpty,
     /// The caller's permission bits do not allow it (EACCES).
     AccessDenied,
-    /// Only the owner or root may (EPERM).
+    /// Only the owner or root may do this (EPERM).
     NotPermitted,
     InvalidArgument,
     NameTooLong,
@@ -24,19 +26,19 @@ pub enum ErrorKind {
     /// The inode is gone although a handle or a cache still names it (ESTALE).
     Stale,
     NotSupported,
-    /// No datanode has room (ENOSPC).
+    /// No datanode has enough free space (ENOSPC).
     NoSpace,
 
-    // What the caller should do next.
+    // Errors that tell the caller what to do next.
     /// Ask the leader; `WireError::leader` may say who it is.
     NotLeader,
-    /// Try again after a pause: an election, a start, an overload.
+    /// Retry after a pause. The cause is an election, a start or an overload.
     Unavailable,
-    /// The deadline passed. Whether a mutation was done is unknown; repeat it with its request number.
+    /// The deadline passed, and a mutation may or may not have taken effect. Retry it with the same request number.
     Timeout,
-    /// The session is unknown or expired: open a new one; what it held is gone.
+    /// The session is unknown or has expired, and has lost everything that it held. Open a new one.
     SessionExpired,
-    /// The epoch is old: somebody else decided who may append. Ask the namenode again.
+    /// The epoch is stale, because the right to append has changed since. Ask the namenode again.
     StaleEpoch,
     /// The capability is expired or signed with a retired key: fetch a new one.
     CapabilityExpired,
@@ -44,33 +46,33 @@ pub enum ErrorKind {
     Forbidden,
     /// The replica is missing or damaged here: read another one and report this one.
     BadReplica,
-    /// No good replica is left, or stored state is damaged (EIO, exit code 6).
+    /// No intact replica is left, or stored state is damaged (EIO, exit code 6).
     Corrupt,
     /// The message could not be understood: a bug or a hostile peer.
     Malformed,
-    /// Disk or state machine failed on that node.
+    /// The node's disk or state machine failed.
     Internal,
 
-    // Answers about locks, each one errno.
-    /// Somebody else's lock is in the way (EAGAIN).
+    // Errors about locks, each of which maps to one errno.
+    /// Another owner holds a conflicting lock (EAGAIN).
     WouldBlock,
-    /// Owners of locks would wait for each other for ever (EDEADLK).
+    /// Waiting for the lock would cause a deadlock (EDEADLK).
     Deadlock,
     /// Too many locks, or a lock that was lost with its session (ENOLCK).
     NoLocks,
     /// Too many files are open (ENFILE).
     TooManyOpen,
-    // More answers about the namespace.
+    // More errors about the namespace.
     /// There is no such extended attribute (ENODATA).
     NoAttribute,
-    /// A value beyond its limit (E2BIG).
+    /// A value exceeds its limit (E2BIG).
     TooBig,
 
-    /// Another session has this directory or file for itself. The leader has it shared and tries again; only a commit is
-    /// answered with this, and its client makes another one.
+    /// The directory or file is delegated to another session. The leader normally recalls the delegation and retries by
+    /// itself. A commit gets this error instead, and its client then sends a new one.
     Private,
 
-    /// Too few datanodes take writes for a new chunk. Nothing was done; to be asked again as something new.
+    /// Too few datanodes accept writes for a new chunk. Nothing was changed. Retry as a new request.
     TooFewNodes,
 
     /// The inode is in a snapshot, or the key is read-only (EROFS).
@@ -87,7 +89,7 @@ pub enum ErrorKind {
 pub struct WireError {
     pub kind: ErrorKind,
     pub message: String,
-    /// With `NotLeader`: the id of the leading namenode where known.
+    /// With `NotLeader`, the ID of the leader if it is known.
     pub leader: Option<u64>,
 }
 

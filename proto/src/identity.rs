@@ -1,5 +1,7 @@
-//! Who a peer is. Identity is a DNS name in the certificate, so that the TLS library itself ties a
-//! connection to the node that was meant: `<id>.<role>.<cluster>.dfs`.
+//! The identities and roles of peers, and the planes on which they talk.
+//!
+//! An identity is a DNS name in the certificate, `<id>.<role>.<cluster>.dfs`, so that the TLS library itself verifies
+//! that a connection reaches the intended node.
 
 use std::fmt;
 
@@ -12,7 +14,7 @@ use crate::release::Release;
 pub enum Role {
     Namenode,
     Datanode,
-    /// A mount or a command: may ask for files on behalf of the users it names.
+    /// A mount or a command. It may access files on behalf of the users that it names.
     Client,
     /// A client that may also administer the cluster.
     Admin,
@@ -37,7 +39,7 @@ impl Role {
 pub struct PeerIdentity {
     pub cluster: ClusterId,
     pub role: Role,
-    /// For clients a number of the certificate, not of a node.
+    /// For a client, this identifies the certificate and not a node.
     pub id: NodeId,
 }
 
@@ -60,7 +62,7 @@ impl fmt::Display for PeerIdentity {
     }
 }
 
-/// A protocol of its own, named in the TLS handshake (ALPN) with its version.
+/// One of the protocols. The TLS handshake (ALPN) names it with its version.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Debug)]
 pub enum Plane {
     /// Clients and datanodes to namenodes: `msg::meta`, `msg::node`, `msg::admin`.

@@ -1,4 +1,6 @@
-//! Identifiers. Each is a type of its own, so that one can never stand where another belongs.
+//! Identifiers. Each has its own type, so that the compiler prevents mixing them up.
+//!
+//! The IDs of inodes, chunks, nodes and snapshots are never reused.
 
 use std::fmt;
 use std::str::FromStr;
@@ -20,15 +22,15 @@ macro_rules! number_id {
 }
 
 number_id!(
-    /// A file, directory, symlink, fifo or device. Never used again once freed.
+    /// A file, directory, symlink, FIFO or device. An ID is never reused.
     InodeId
 );
 number_id!(
-    /// Up to 64 MiB of append-only bytes. Never used again once freed.
+    /// Up to 64 MiB of append-only bytes. An ID is never reused.
     ChunkId
 );
 number_id!(
-    /// A namenode or a datanode. The two share one number space; a number is never used again.
+    /// A namenode or a datanode. Both share one range of numbers, and an ID is never reused.
     NodeId
 );
 number_id!(
@@ -36,12 +38,12 @@ number_id!(
     SessionId
 );
 number_id!(
-    /// The whole tree as it was at one moment. Counted up from 1; never used again.
+    /// A snapshot of the whole tree at one moment. IDs count up from 1, and are never reused.
     SnapshotId
 );
 number_id!(
-    /// Raised by the namenode whenever who may append to a chunk, or which of its replicas count,
-    /// changes. Datanodes persist it and refuse what carries a lower one.
+    /// A chunk's generation. The leader raises it whenever the chunk's writer or its set of valid replicas changes.
+    /// Datanodes persist it, and refuse requests with a lower one.
     Epoch
 );
 
@@ -51,11 +53,11 @@ impl ChunkId {
 }
 
 impl InodeId {
-    /// The root directory. Number 1, as the kernel's FUSE protocol has it.
+    /// The root directory. It has the number 1, as in the kernel's FUSE protocol.
     pub const ROOT: InodeId = InodeId(1);
 
-    /// Bits of an inode's own number: at 100,000 new ones a second they last for five years, without a pause. The bits in
-    /// front of them say in which snapshot it is looked at.
+    /// The bits of an inode's own number. They last for five years at a constant 100,000 new inodes per second. The
+    /// higher bits identify the snapshot in which the inode is viewed.
     const NUMBER_BITS: u32 = 44;
 
     /// The last number that an inode can have.
@@ -66,7 +68,7 @@ impl InodeId {
         InodeId(snapshot.0 << InodeId::NUMBER_BITS | self.0)
     }
 
-    /// In which snapshot it is looked at, and which inode that was; `None` of one as it is now.
+    /// The snapshot in which this inode is viewed, and its own number. Returns `None` for an inode of the present tree.
     pub fn snapshot(self) -> Option<(SnapshotId, InodeId)> {
         let snapshot = self.0 >> InodeId::NUMBER_BITS;
         (snapshot != 0).then_some((SnapshotId(snapshot), InodeId(self.0 & InodeId::LAST.0)))
@@ -74,7 +76,7 @@ impl InodeId {
 }
 
 impl SnapshotId {
-    /// In the root directory: what snapshots are found under. No listing shows it.
+    /// The name in the root directory under which snapshots appear. Listings omit it.
     pub const DIRECTORY: &str = ".snapshots";
 
     /// The last number that fits into an `InodeId`. Of a higher number, an `InodeId` has only the lowest bits.
@@ -82,7 +84,7 @@ impl SnapshotId {
 }
 
 impl Epoch {
-    /// The epoch a chunk is born with.
+    /// The epoch of a new chunk.
     pub const FIRST: Epoch = Epoch(1);
 
     /// The next higher epoch.
@@ -91,15 +93,15 @@ impl Epoch {
     }
 }
 
-/// Names one mutation of one session, so that a retry is answered and not done twice.
+/// Identifies one mutation of one session, so that a retry gets the same reply and takes effect only once.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug)]
 pub struct RequestId {
     pub session: SessionId,
-    /// Counted up by the client from 1.
+    /// The client counts from 1.
     pub number: u64,
 }
 
-/// Names one cluster for ever. Part of every certificate, data folder and chunk file.
+/// Identifies a cluster permanently. It is part of every certificate, data directory and chunk file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClusterId(pub [u8; 16]);
 
@@ -115,7 +117,7 @@ impl fmt::Debug for ClusterId {
     }
 }
 
-/// A text that is not a cluster id.
+/// The error for text that is not a cluster ID.
 #[derive(Debug, thiserror::Error)]
 #[error("a cluster id must be 32 hexadecimal digits")]
 pub struct NotAClusterId;

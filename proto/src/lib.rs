@@ -1,7 +1,7 @@
-//! What may cross a process boundary: identifiers, messages, limits, checksums and the one codec.
+//! Everything that crosses a process boundary: identifiers, messages, limits, checksums and the codec.
 //!
-//! This crate does no IO, reads no clock and draws no random number. The messages and the reasons
-//! behind them are told in `proto/PROTOCOL.md`.
+//! This crate does no I/O, reads no clock and uses no randomness. `proto/PROTOCOL.md` specifies the messages and gives
+//! the reasons for them.
 
 // The code of `#[tagged]` names this crate.
 extern crate self as dfs_proto;

@@ -1,6 +1,8 @@
-//! Every limit on what may come off the wire or into the state, with its reason.
+//! The limits on what a node accepts from the network or stores in its state, each with its reason.
+//!
+//! Most of them keep a message within a control frame, or bound the time that one command takes to apply.
 
-/// A control frame: one encoded request or reply. Checked before memory is taken.
+/// The size of a control frame, which is one encoded request or reply. It is checked before allocating.
 pub const CONTROL_FRAME_MAX: usize = 1 << 20;
 
 /// A Raft message: one payload of log entries (1 MiB of them) plus its envelope.
@@ -9,19 +11,19 @@ pub const RAFT_FRAME_MAX: usize = 8 << 20;
 /// A chunk's bytes. A power of two, so that a full chunk is a whole BLAKE3 subtree of its file.
 pub const CHUNK_MAX: u32 = 64 << 20;
 
-/// What a datanode leaves free on a volume is at most one part in so many of it.
+/// A datanode's reserve on a volume is at most the volume's size divided by this number.
 pub const RESERVE_SHARE: u64 = 20;
 
 /// A frame's bytes: the unit of verification. One 64 KiB hash costs about 14 us, one read of it 7 us.
 pub const FRAME_MAX: u32 = 64 << 10;
 
-/// Frames of one item on an append stream. Together they have at most
-/// `ITEM_BYTES_MAX` bytes, which is what a datanode takes in and passes on in one go.
+/// Frames in one item of an append stream. Together they have at most `ITEM_BYTES_MAX` bytes, which a datanode receives
+/// and forwards as one unit.
 pub const ITEM_FRAMES_MAX: u32 = 256;
 pub const ITEM_BYTES_MAX: u32 = 1 << 20;
 
-/// Frames in one chunk: what the index region of a chunk file holds (see `datanode/FORMAT.md`).
-/// With 4 KiB appends a chunk is full of bytes and of frames at the same time.
+/// Frames in one chunk, which is the capacity of a chunk file's index (see `datanode/FORMAT.md`). With 4 KiB appends, a
+/// chunk reaches this limit and its size limit together.
 pub const CHUNK_FRAMES_MAX: u32 = 16_384;
 
 /// Ranges in one `DataRequest::ReadRanges`, over all its chunks: one mebibyte of scattered pages.
@@ -36,7 +38,7 @@ pub const PATH_MAX: usize = 4096;
 /// Hard links to one inode (ext4 has 65,000).
 pub const LINK_MAX: u32 = 65_000;
 
-/// A file's size: what a signed offset can name.
+/// A file's size: the largest signed offset.
 pub const FILE_MAX: u64 = i64::MAX as u64;
 
 /// Extents in one commit; with their envelope they stay well below `CONTROL_FRAME_MAX`.
@@ -54,37 +56,39 @@ pub const READDIR_PAGE_MAX: u32 = 1024;
 /// Extents in one answer to `Locate`.
 pub const LOCATE_EXTENTS_MAX: u32 = 2048;
 
-/// Extents that come with the answer to an open for reading: all of a small file, so that it is read without a further
-/// question, and little enough to be sent to those who do not read it.
+/// Extents in the reply to an open for reading. This covers a small file, which then needs no further request, and
+/// costs little if the client does not read.
 pub const OPENED_EXTENTS_MAX: u32 = 8;
 
-/// Files that are opened on the way with one that is wanted; their answers together stay well below
-/// `CONTROL_FRAME_MAX`.
+/// Files that are opened ahead together with a requested one. Their replies stay well below `CONTROL_FRAME_MAX` in
+/// total.
 pub const OPEN_AHEAD_MAX: usize = 64;
 
-/// Extents of one file that one command takes away or shares; what is left is done by the next. All other
-/// commands wait while one is applied.
+/// Extents of one file that one command removes or clones. Further commands handle the rest, because all other commands
+/// wait while one is applied.
 pub const RANGE_EXTENTS_MAX: usize = 2048;
 
 /// Files in one `NoteReads`: about 100 bytes each.
 pub const READS_MAX: usize = 1024;
 
-/// Points of a hundred by which one datanode may be fuller than another: with more, nothing would ever be moved.
+/// The largest allowed difference in usage between datanodes, in percentage points. With more, balancing would never
+/// move anything.
 pub const BALANCE_POINTS_MAX: u8 = 50;
 
 /// Seconds that removed files may be kept: ten years.
 pub const TRASH_KEEP_MAX_S: u64 = 10 * 365 * 86_400;
 
-/// Names that one command takes out of the trash for good.
+/// Names that one command permanently deletes from the trash.
 pub const TRASH_EMPTIED_MAX: usize = 256;
 
-/// Snapshots at one time: what is told of them is one answer.
+/// Snapshots that exist at one time. Their list must fit into one reply.
 pub const SNAPSHOTS_MAX: u32 = 1024;
 
-/// Rows as they were that one command forgets: each may end the life of a chunk.
+/// Pre-images (previous values of rows, kept for snapshots) that one command deletes. Each may free a chunk.
 pub const PAST_FORGOTTEN_MAX: usize = 2048;
 
-/// Extents, and chunks behind them, in one page about a file: 24 bytes an extent, and 200 a chunk of eight replicas.
+/// Extents, and the chunks that they refer to, in one page about a file. An extent takes 24 bytes, and a chunk with
+/// eight replicas takes 200.
 pub const FILE_PAGE_EXTENTS: usize = 16_384;
 pub const FILE_PAGE_CHUNKS: usize = 1024;
 
@@ -100,16 +104,16 @@ pub const STATUS_WAITS_MAX: usize = 256;
 /// Sessions in one answer about clients: 300 bytes each at most, below `CONTROL_FRAME_MAX`.
 pub const CLIENTS_MAX: usize = 3072;
 
-/// Certificates that were revoked: the list is one row.
+/// Revoked certificates. Their list is one row.
 pub const REVOKED_KEYS_MAX: usize = 65_536;
 
-/// Copies of a chunk.
+/// Replicas of a chunk.
 pub const REPLICATION_MAX: u8 = 8;
 
-/// Groups of a caller (Linux allows 65,536; the FUSE protocol gives us few).
+/// Supplementary groups of a caller. Linux allows 65,536, but the FUSE protocol passes only a few.
 pub const GROUPS_MAX: usize = 256;
 
-/// Parts of the chunk-id space that a datanode digests apart: shard = chunk id mod this.
+/// The shards of the chunk ID space, each of which has its own digest. A chunk's shard is its ID modulo this number.
 pub const DIGEST_SHARDS: usize = 256;
 
 /// Replicas in one page of a shard report: 40 bytes each, well below `CONTROL_FRAME_MAX`.
@@ -118,25 +122,25 @@ pub const SHARD_PAGE_MAX: usize = 8192;
 /// Orders in one heartbeat reply.
 pub const ORDERS_MAX: usize = 512;
 
-/// Chunks allocated by one request: a writer asks for the next one ahead of need.
+/// Chunks allocated by one request. A writer asks for the next chunk before it needs it.
 pub const ALLOCATE_MAX: u8 = 8;
 
-/// Inodes that one revocation names.
+/// Inodes in one cache invalidation.
 pub const REVOKED_MAX: usize = 4096;
 
-/// Locked ranges of one file: every request for a lock looks at all of them.
+/// Locked ranges of one file. Every lock request examines all of them.
 pub const LOCKS_PER_INODE_MAX: usize = 4096;
 
-/// Locked ranges of one session: the command that ends it takes them all away.
+/// Locked ranges of one session. The command that ends the session releases all of them.
 pub const LOCKS_PER_SESSION_MAX: u64 = 65_536;
 
-/// Files that one session may have open: the leader remembers each, about 100 bytes.
+/// Files that one session may have open. The leader tracks each in about 100 bytes.
 pub const OPENS_PER_SESSION_MAX: usize = 262_144;
 
 /// Inodes in one message about open files: 8 bytes each, well below `CONTROL_FRAME_MAX`.
 pub const OPENS_PAGE_MAX: usize = 16_384;
 
-/// How long one request may wait for a lock; below `dfs_client`'s patience with one answer.
+/// How long one request may wait for a lock. It is shorter than the deadline of `dfs_client` for one reply.
 pub const LOCK_WAIT_MAX_MS: u64 = 2000;
 
 /// Name of an extended attribute with its namespace, in bytes (Linux's XATTR_NAME_MAX).
@@ -145,30 +149,31 @@ pub const XATTR_NAME_MAX: usize = 255;
 /// Value of an extended attribute, in bytes (Linux's XATTR_SIZE_MAX).
 pub const XATTR_VALUE_MAX: usize = 65_536;
 
-/// All names of an inode's extended attributes, each with a byte behind it (Linux's XATTR_LIST_MAX: what no program
-/// could list must not be there).
+/// The total length of an inode's attribute names, each with a terminating byte. This is Linux's XATTR_LIST_MAX, beyond
+/// which no program could list them.
 pub const XATTR_LIST_MAX: usize = 65_536;
 
-/// All extended attributes of an inode: names, values, and `XATTR_OVERHEAD` for each. An inode's attributes are added
-/// up when one is set, so this also bounds that work.
+/// The total size of an inode's extended attributes: names, values, and `XATTR_OVERHEAD` for each. Setting one
+/// attribute adds up all of them, so this also bounds that work.
 pub const XATTRS_MAX: usize = 256 << 10;
 
-/// What an extended attribute counts beside its name and value: about what it costs in the state.
+/// The bytes that an extended attribute counts in addition to its name and value. This is roughly its overhead in the
+/// state.
 pub const XATTR_OVERHEAD: usize = 64;
 
-/// An access control list, in bytes: what the kernel takes (a page), which is 511 entries.
+/// An access control list, in bytes. The kernel accepts one page, which is 511 entries.
 pub const ACL_MAX: usize = 4096;
 
-/// Seconds for which a ticket to a datanode's local socket is good.
+/// Seconds for which a ticket to a datanode's local socket is valid.
 pub const LOCAL_TICKET_S: u64 = 10;
 
-/// Namenodes in one group: more only makes every write slower.
+/// Namenodes in one group. More would only slow down every write.
 pub const NAMENODES_MAX: usize = 9;
 
 /// A node's name, in bytes: it is shown in tables and becomes part of file names.
 pub const NODE_NAME_MAX: usize = 64;
 
-/// Numbers of inodes that a session may reserve at a time, and have in reserve altogether.
+/// Inode numbers that a session may reserve in one request, and may hold in total.
 pub const RESERVE_MAX: u32 = 8192;
 
 /// Changes in one `Op::Sequence` (a `Commit` may follow them), and directories and files in one `Op::Share`.
@@ -177,7 +182,8 @@ pub const SEQUENCE_MAX: usize = 1024;
 /// Entries and directories in the reply to one `Op::Delegate`, and files in one `Op::Return`.
 pub const DELEGATED_MAX: usize = 2048;
 
-/// Pieces that one chunk is gathered from. As many half-dead frames as the worst chunk has.
+/// Pieces from which one compaction builds a chunk. This is the number of live pieces in a chunk in which every second
+/// frame is dead.
 pub const GATHER_PIECES_MAX: usize = 8192;
 
 /// The `len` of a `Locate` by which a client reports that it is reading a fragmented range sequentially.
@@ -186,14 +192,14 @@ pub const LOCATE_SEQUENTIAL: u64 = u64::MAX;
 /// The leader defragments the aligned region of this size around the offset of such a report.
 pub const DEFRAGMENT_REGION_BYTES: u64 = CHUNK_MAX as u64;
 
-/// Chunks that one chunk is gathered from.
+/// Source chunks of one compaction.
 pub const GATHER_SOURCES_MAX: usize = 64;
 
-/// Ranges of a file that one note in its journal speaks of: what a program writes between two `fsync`.
+/// File ranges in one journal record, which covers what a program writes between two calls of `fsync`.
 pub const NOTE_RANGES_MAX: usize = 64;
 
-/// Ranges in all notes of a file that no commit has taken in: the next commit takes them with it, and if there is none
-/// they come with a heartbeat, 12 bytes each and some 40 for each note.
+/// Ranges in all uncommitted journal records of a file. The next commit includes them. Without a commit they travel in
+/// a heartbeat, at 12 bytes each and about 40 for each record.
 pub const NOTED_RANGES_MAX: usize = 1024;
 
 /// The smallest unit for which a writer records a BLAKE3 value. A power of two; part of the stored format.

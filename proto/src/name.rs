@@ -1,4 +1,6 @@
-//! A directory entry's name, valid by construction.
+//! The name of a directory entry.
+//!
+//! A `Name` is valid by construction, so code that has one need not check it again.
 
 use std::fmt;
 
@@ -6,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::limits::NAME_MAX;
 
-/// 1 to 255 bytes of any kind but `/` and NUL; never `.` or `..`.
+/// 1 to 255 bytes other than `/` and NUL. It is never `.` or `..`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "Vec<u8>", into = "Vec<u8>")]
 pub struct Name(Vec<u8>);

@@ -1,5 +1,7 @@
-//! Notes: what a client appends to a file's *journal* so that `fsync` need not wait for a commit. Each stands in front of
-//! the bytes that it speaks of. `namenode/CONSISTENCY.md`, section 4.1, says what it is worth.
+//! Journal records, which a client appends to a file's *journal* so that `fsync` need not wait for a commit.
+//!
+//! Each record precedes the data that it describes, and is void once the file has a higher version.
+//! `namenode/CONSISTENCY.md`, section 4.1, gives the guarantees.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,47 +11,47 @@ use crate::codec::{self, CodecError};
 use crate::ids::ChunkId;
 use crate::limits::{CHUNK_MAX, NOTE_RANGES_MAX};
 
-/// Bytes in front of an encoded note, that say how long it is (little-endian).
+/// The size of the little-endian length prefix of an encoded record.
 const LEN_BYTES: usize = 4;
 
-/// An encoded note: two numbers for each range, and some 30 bytes.
+/// The largest encoded record: two numbers for each range, and about 30 further bytes.
 const ENCODED_MAX: usize = 64 + 12 * NOTE_RANGES_MAX;
 
-/// Where in a file the bytes behind the note belong.
+/// A journal record, which says where in a file the bytes after it belong.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Note {
-    /// Of the file, as the writer knew it. The note is worth nothing once the file has a higher one.
+    /// The file's version as the writer knew it. The record is void once the file has a higher one.
     pub version: u64,
     /// When the last of the bytes was written, by the writer's clock.
     pub mtime: Timestamp,
-    /// File offset and length of each range, in bytes: as the ranges' bytes follow each other. At most
-    /// `limits::NOTE_RANGES_MAX`, not overlapping.
+    /// The file offset and the length of each range, in the order of their data. There are at most
+    /// `limits::NOTE_RANGES_MAX`, and they do not overlap.
     pub ranges: Vec<(u64, u32)>,
 }
 
-/// A note as it was found in a journal.
+/// A record that was found in a journal, with its position.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Noted {
     pub note: Note,
-    /// Where in the chunk its bytes begin.
+    /// The chunk offset at which its data starts.
     pub at: u32,
 }
 
 impl Note {
-    /// The note as it stands in front of its bytes.
+    /// Encodes the record as it precedes its data in the journal.
     pub fn encode(&self) -> Result<Vec<u8>, CodecError> {
         let note = codec::encode(self)?;
         Ok([&(note.len() as u32).to_le_bytes()[..], &note].concat())
     }
 
-    /// Bytes behind it that it speaks of.
+    /// The length of the record's data.
     pub fn bytes(&self) -> u64 {
         self.ranges.iter().map(|(_, len)| u64::from(*len)).sum()
     }
 }
 
 impl Noted {
-    /// Whether it can be a note at all: of some bytes, that have a place in a file and in a chunk.
+    /// Whether the record is valid: it has data, and its ranges fit into a file and into a chunk.
     pub fn is_sound(&self) -> bool {
         let ranges = &self.note.ranges;
         (1..=NOTE_RANGES_MAX).contains(&ranges.len())
@@ -57,7 +59,7 @@ impl Noted {
             && self.extents(ChunkId(0)).all(|extent| extent.is_sound())
     }
 
-    /// Where its last byte ends in the chunk.
+    /// The chunk offset at which its data ends.
     pub fn end(&self) -> u64 {
         u64::from(self.at) + self.note.bytes()
     }
@@ -71,21 +73,21 @@ impl Noted {
     }
 }
 
-/// Finds the notes in a journal's bytes, which come piece by piece from the start on.
+/// Parses the records of a journal incrementally, from its start.
 #[derive(Default, Debug)]
 pub struct NoteReader {
-    /// Bytes of the chunk that were taken so far.
+    /// The number of bytes consumed so far.
     taken: u64,
-    /// The front of a note.
+    /// The bytes of an incomplete record header.
     head: Vec<u8>,
-    /// A note whose bytes are not all there yet.
+    /// A record whose data is still incomplete.
     open: Option<Noted>,
-    /// Something that is no note: nothing behind it can be read.
+    /// The parser has met an invalid record, and can read nothing after it.
     broken: bool,
 }
 
 impl NoteReader {
-    /// Takes the next bytes; `found` is told each note of which all bytes are there.
+    /// Consumes the next bytes, and calls `found` for each record whose data is complete.
     pub fn take(&mut self, mut bytes: &[u8], found: &mut dyn FnMut(Noted)) {
         while !self.broken && (!bytes.is_empty() || self.open.is_some()) {
             if let Some(open) = &self.open {
@@ -114,7 +116,7 @@ impl NoteReader {
         }
     }
 
-    /// Bytes of the note's front, as far as that is known. Too long a one is no note.
+    /// The length of the current record's header, as far as it is known. A header that is too long is invalid.
     fn head_len(&mut self) -> usize {
         let Some(len) = self.head.first_chunk::<LEN_BYTES>() else { return LEN_BYTES };
         let len = u32::from_le_bytes(*len) as usize;

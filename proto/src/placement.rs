@@ -1,4 +1,6 @@
 //! The rules by which the leader chooses the datanodes of a new chunk.
+//!
+//! The cluster setting `placement` stores a rule as its position in `Rule::ALL`, so that order must not change.
 
 use std::fmt;
 use std::str::FromStr;

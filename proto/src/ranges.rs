@@ -1,12 +1,14 @@
-//! A set of byte ranges that merges what touches.
+//! A set of byte ranges.
+//!
+//! Inserting merges the ranges that overlap or touch, so the stored ranges are always non-empty and separated by gaps.
 
 use std::collections::BTreeMap;
 
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct RangeSet {
-    /// Start to end (exclusive); neither empty, overlapping nor touching.
+    /// Maps each start to its exclusive end. No range is empty, and no two overlap or touch.
     ranges: BTreeMap<u64, u64>,
-    /// In all of them.
+    /// The total length of the ranges.
     bytes: u64,
 }
 
@@ -33,7 +35,7 @@ impl RangeSet {
         if start >= end {
             return;
         }
-        // What overlaps or touches is swallowed; going backwards from the last that starts at or before `end`.
+        // Merge the ranges that overlap or touch, going backwards from the last one that starts at or before `end`.
         while let Some((&s, &e)) = self.ranges.range(..=end).next_back() {
             if e < start {
                 break;

@@ -1,4 +1,6 @@
 //! The cluster settings that limit repair and balancing.
+//!
+//! Each has a highest value, and the value 0 lets the leader choose.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,7 @@
 //! Cluster settings: values in the replicated state that an administrator changes with `dfs config set`.
+//!
+//! Every value is a number, and a setting's key never changes. Until a value is stored, a setting preserves the
+//! behaviour of releases that lacked it.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,7 +1,7 @@
-//! The names that removed files have in the trash, which say when they were removed, and where they were.
+//! The names of removed files in the trash, which record when and from where they were removed.
 //!
-//! `1766600596.4711.4923.report.pdf` was `report.pdf` in directory 4711 until 1766600596 seconds after 1970, and is inode
-//! 4923. Names of one second can be told apart by the inode, and their order is that of time.
+//! `1766600596.4711.4923.report.pdf` is inode 4923, and was `report.pdf` in directory 4711 until 1766600596 seconds
+//! after 1970. The inode makes names from the same second unique, and names sort by time.
 
 pub mod records;
 
@@ -9,7 +9,7 @@ use crate::ids::InodeId;
 use crate::limits::NAME_MAX;
 use crate::name::Name;
 
-/// In the root directory. In it there is a directory for each owner of removed files, called by his number.
+/// The trash's name in the root directory. It has a directory for each owner of removed files, named after the user ID.
 pub const DIRECTORY: &str = ".trash";
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -19,13 +19,12 @@ pub struct Removed {
     /// The directory that it was in.
     pub parent: InodeId,
     pub inode: InodeId,
-    /// What it was called there.
+    /// Its name in that directory.
     pub name: Name,
 }
 
 impl Removed {
-    /// The name in the trash. Of a very long name it has only the beginning, and the inode's number behind that, so that
-    /// no two are the same.
+    /// The name in the trash. A very long name is truncated and followed by the inode number, so that it stays unique.
     pub fn to_name(&self) -> Name {
         let mut bytes = format!("{}.{}.{}.", self.at_s, self.parent.0, self.inode.0).into_bytes();
         let name = self.name.as_bytes();
@@ -34,7 +33,7 @@ impl Removed {
         } else {
             let mark = format!("~{}", self.inode.0);
             let mut end = NAME_MAX - bytes.len() - mark.len();
-            // Not in the middle of a character, where they are of several bytes.
+            // Do not cut inside a multi-byte character.
             while end > 1 && name[end] & 0xc0 == 0x80 {
                 end -= 1;
             }
@@ -44,7 +43,7 @@ impl Removed {
         Name::new(bytes).unwrap_or_else(|_| self.name.clone())
     }
 
-    /// `None` for a name of another kind.
+    /// Returns `None` if the name does not have this format.
     pub fn parse(name: &Name) -> Option<Removed> {
         let mut parts = name.as_bytes().splitn(4, |byte| *byte == b'.');
         let mut number = || std::str::from_utf8(parts.next()?).ok()?.parse::<u64>().ok();

@@ -1,4 +1,6 @@
-//! Extended attributes: what they may be called, how long they may be, and which kinds an inode has.
+//! Extended attributes: their names, their size limits, and the kinds that an inode has.
+//!
+//! The kinds travel with an inode's attributes, in the four bits above its mode.
 
 use std::fmt;
 
@@ -9,13 +11,13 @@ use crate::limits::{XATTR_NAME_MAX, XATTR_VALUE_MAX};
 /// The access ACL, in the kernel's binary form.
 pub const ACCESS_ACL: &[u8] = b"system.posix_acl_access";
 
-/// The ACL that a directory hands down to what is made in it.
+/// The ACL that new entries of a directory inherit.
 pub const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
 
-/// What a program may do without being root. Writing to the file takes it away.
+/// File capabilities: the privileges that a program has without being root. A write to the file removes them.
 pub const CAPABILITY: &[u8] = b"security.capability";
 
-/// 1 to 255 bytes without NUL, the namespace in front. Whether there is such a namespace is for the namenode to say.
+/// 1 to 255 bytes without NUL, starting with the namespace. The namenode checks whether that namespace exists.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "Vec<u8>", into = "Vec<u8>")]
 pub struct XattrName(Vec<u8>);
@@ -33,7 +35,7 @@ pub enum BadXattr {
     Value,
 }
 
-/// Whether the attribute may, must or must not be there before it is set.
+/// Whether the attribute may, must or must not exist before it is set.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum XattrMode {
     Set,
@@ -43,8 +45,8 @@ pub enum XattrMode {
     Replace,
 }
 
-/// Which kinds of extended attributes an inode has. It goes with the attributes wherever they go, so that nobody has
-/// to ask about what is not there.
+/// The kinds of extended attributes that an inode has. They are sent with its attributes, so that a client need not ask
+/// for extended attributes that do not exist.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct XattrKinds(u8);
 
@@ -61,7 +63,7 @@ impl XattrName {
         &self.0
     }
 
-    /// Where an attribute of this name shows in the `XattrKinds` of its inode.
+    /// The kind that an attribute with this name sets in its inode's `XattrKinds`.
     pub fn kind(&self) -> XattrKinds {
         match self.as_bytes() {
             ACCESS_ACL => XattrKinds::ACCESS_ACL,
@@ -110,8 +112,8 @@ impl XattrKinds {
     }
 }
 
-/// Mode and kinds as the one number in which they are sent and stored: a mode has twelve bits, the kinds are the four
-/// above. So inodes that were stored before there were extended attributes are read as inodes that have none.
+/// Packs the mode and the kinds into the number that is sent and stored. The mode has twelve bits, and the kinds are
+/// the four above them. An inode that was stored before extended attributes existed therefore decodes as having none.
 pub fn pack_mode(mode: u16, xattrs: XattrKinds) -> u16 {
     mode & 0o7777 | u16::from(xattrs.0) << 12
 }
@@ -162,7 +164,7 @@ impl fmt::Debug for XattrName {
     }
 }
 
-/// Values may be long, and secret.
+/// Values may be long or secret, so they are not printed.
 impl fmt::Debug for XattrValue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "XattrValue({} bytes)", self.0.len())

@@ -1,4 +1,6 @@
 //! The file that describes a repository. Nothing else supplies its address or its credentials.
+//!
+//! The file can hold a secret, so parse errors do not quote its lines.
 
 use std::fmt;
 use std::path::{Path, PathBuf};

@@ -54,14 +54,14 @@ pub use restore::Seed;
 pub use store::Throttle;
 pub use verify::Depth;
 
-/// Pieces in flight. Each takes up to twice its size in memory.
+/// The number of pieces in flight. Each takes up to twice its size in memory.
 const PARALLEL: usize = 6;
 
 /// Counts bytes of chunks.
 #[derive(Default)]
 pub struct Progress {
     pub total_bytes: AtomicU64,
-    /// Includes what needed no transfer.
+    /// Includes the bytes that needed no transfer.
     pub done_bytes: AtomicU64,
     pub transferred_bytes: AtomicU64,
 }
@@ -85,14 +85,14 @@ fn failed(error: impl Display) -> Error {
     Error::new(ErrorKind::Internal, format!("{error:#}"))
 }
 
-/// Some errors of a node's store already end with their cause.
+/// Joins the chain of errors without repetitions, because some errors of a node's store already end with their cause.
 fn node_failed(error: anyhow::Error) -> Error {
     let mut layers: Vec<String> = error.chain().map(ToString::to_string).collect();
     layers.dedup_by(|cause, outer| outer.ends_with(cause.as_str()));
     failed(layers.join(": "))
 }
 
-/// `/tmp` is often in memory.
+/// Prefers `/var/tmp` unless `TMPDIR` is set, because `/tmp` is often in memory.
 fn temporary_dir() -> PathBuf {
     let on_disk = Path::new("/var/tmp");
     if std::env::var_os("TMPDIR").is_none() && on_disk.is_dir() { on_disk.into() } else { std::env::temp_dir() }

@@ -1,4 +1,6 @@
 //! Removes backups, and the objects that no other backup needs: `FORMAT.md`, section 4.
+//!
+//! It runs under the repository's lock, which it confirms between batches of deletions.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,6 @@
 //! Asks the namenodes for the cluster's status, with a deadline.
+//!
+//! Any namenode can answer, but only the leader's status covers the datanodes.
 
 use std::time::{Duration, Instant};
 

@@ -1,4 +1,6 @@
-//! What every verb is given: the common flags, the way out for its answer, the way to the cluster.
+//! The context that every command receives: the global flags, the output, and access to the cluster.
+//!
+//! A command that uses `with_remote` always closes its session, whether its work succeeds or fails.
 
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
@@ -125,7 +127,7 @@ impl Context {
         Ok(Remote::new(dfs, caller))
     }
 
-    /// Runs `work` with a session, and ends the session in order whichever way `work` ended.
+    /// Runs `work` with a session, and closes the session whether `work` succeeds or fails.
     pub async fn with_remote<T>(&self, work: impl AsyncFnOnce(&Remote) -> Result<T>) -> Result<T> {
         self.with_remote_as(COMMAND, work).await
     }
@@ -171,7 +173,7 @@ pub fn host_name() -> String {
     rustix::system::uname().nodename().to_string_lossy().into_owned()
 }
 
-/// Reads a cluster file; what is wrong with it is a matter of configuration.
+/// Reads a cluster file. Any problem with it is a configuration error.
 pub fn load_config(path: &Path) -> Result<ClusterConfig> {
     if path.try_exists().is_ok_and(|exists| !exists) {
         return Err(Failure::usage(format!("the cluster file {} does not exist", path.display()))

@@ -1,5 +1,6 @@
-//! What a command ends with when it does not end well: the text for people, the object for `--json`,
-//! and the exit code. The kind of an error alone picks the code.
+//! The failure of a command: its text for people, its object for `--json`, and its exit code.
+//!
+//! The kind of an error alone determines the exit code.
 
 use std::path::Path;
 use std::{fmt, io};
@@ -22,7 +23,7 @@ pub enum Exit {
     Permission,
     /// Safe to try again later.
     Temporary,
-    /// Bytes are damaged and no good replica is left.
+    /// Data is damaged, and no good replica is left.
     Corrupt,
     /// A copy had no error, but entries of its source vanished or moved while it ran. rsync has the same code.
     Vanished,
@@ -48,14 +49,14 @@ impl Exit {
         }
     }
 
-    /// The exit for an error of the cluster. No wildcard arm: a new kind has to be thought about here.
+    /// The exit code for an error of the cluster. There is no wildcard arm, so each new kind needs a decision here.
     pub fn of(kind: ErrorKind) -> Exit {
         match kind {
             ErrorKind::NotFound => Exit::NotFound,
             ErrorKind::AccessDenied | ErrorKind::NotPermitted | ErrorKind::Forbidden | ErrorKind::ReadOnly => {
                 Exit::Permission
             }
-            // Another try opens a new session or fetches what is out of date.
+            // A retry opens a new session or fetches what is out of date.
             ErrorKind::NotLeader
             | ErrorKind::Unavailable
             | ErrorKind::TooFewNodes
@@ -135,7 +136,7 @@ fn kind_name(kind: ErrorKind) -> &'static str {
     }
 }
 
-/// Why a verb failed.
+/// Why a command failed.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Failure {
     pub exit: Exit,
@@ -148,7 +149,7 @@ pub struct Failure {
     hint: Option<String>,
     /// The cluster's own kind, where the error came from there.
     wire: Option<ErrorKind>,
-    /// Already told, or nothing to tell: only the exit code is left to give.
+    /// The failure has already been printed, or has no message, so only the exit code remains.
     silent: bool,
 }
 
@@ -169,7 +170,7 @@ impl Failure {
         }
     }
 
-    /// Something went wrong that no other constructor names.
+    /// A general failure, for which no other constructor fits.
     pub fn failed(message: impl Into<String>) -> Failure {
         Failure::new(Exit::Failed, "failed", message)
     }
@@ -179,7 +180,7 @@ impl Failure {
         Failure::new(Exit::Usage, "usage", message)
     }
 
-    /// May go better later.
+    /// A failure that a later attempt may not have.
     pub fn temporary(message: impl Into<String>) -> Failure {
         Failure::new(Exit::Temporary, "unavailable", message)
     }
@@ -214,7 +215,7 @@ impl Failure {
         Failure::io(path.display(), error)
     }
 
-    /// Writing to stdout failed. A reader that has seen enough (`| head`) is no failure at all.
+    /// A failure to write to stdout. A reader that has closed the pipe (`| head`) is not a failure.
     pub fn stdout(error: &io::Error) -> Failure {
         match error.kind() {
             io::ErrorKind::BrokenPipe => Failure::silent(Exit::Done),
@@ -222,7 +223,7 @@ impl Failure {
         }
     }
 
-    /// Ends the command with this code and says nothing (more).
+    /// Ends the command with this code, and prints no further message.
     pub fn silent(exit: Exit) -> Failure {
         Failure { silent: true, ..Failure::new(exit, "silent", "") }
     }
@@ -231,7 +232,7 @@ impl Failure {
         Failure { silent: true, ..Failure::new(Exit::Interrupted, "interrupted", "interrupted") }
     }
 
-    /// Puts what it was about in front of the message, unless that names it already.
+    /// Prefixes the message with its subject, unless the message already names it.
     pub fn at(mut self, what: impl fmt::Display) -> Failure {
         let what = format!("{what}: ");
         if !self.silent && !self.message.starts_with(&what) {
@@ -320,7 +321,7 @@ pub fn install_hint(apt: &str, dnf: &str) -> String {
     format!("install it with `sudo apt install {apt}` or `sudo dnf install {dnf}`")
 }
 
-/// What to do about an error of this kind, where that is not plain from the message.
+/// The hint for an error of this kind, if the remedy is not obvious from the message.
 fn hint_for(kind: ErrorKind, message: &str) -> Option<String> {
     let hint = match kind {
         ErrorKind::Unavailable | ErrorKind::Timeout | ErrorKind::NotLeader | ErrorKind::TooFewNodes => {
@@ -364,8 +365,8 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// Several operands: each failure is told when it happens, the rest is still done, and the command ends
-/// with the code they have in common, or 1.
+/// Collects the failures of a command with several operands. Each is printed when it happens, and the command
+/// continues. It exits with the code that the failures have in common, or else with 1.
 #[derive(Default)]
 pub struct Tally {
     exit: Option<Exit>,

@@ -1,4 +1,4 @@
-//! Which file is where in the folder of a local cluster, and which node has which name and number.
+//! The paths in a local cluster's directory, and the names and IDs of its nodes.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -22,14 +22,14 @@ pub enum Kind {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Member {
     pub kind: Kind,
-    /// From 1. For a namenode it is the ID, which also names the metadata group.
+    /// Counted from 1. For a namenode it is the ID, which also names the metadata group.
     pub index: usize,
 }
 
-/// The number in the administrator's certificate. Mounts follow it.
+/// The ID in the administrator's certificate. The IDs of mounts follow it.
 pub const ADMIN_ID: NodeId = NodeId(1000);
 
-/// The folder of a cluster's authority, in the folder of the cluster.
+/// The subdirectory that holds the cluster's certificate authority.
 pub const PKI: &str = "pki";
 
 impl Member {
@@ -108,11 +108,12 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// `--dir`, or the folder of the cluster file that the other verbs use.
+    /// The directory given by `--dir`, or else that of the cluster file that the other commands use.
     pub fn of(dir: Option<&Path>, cluster_file: &Path) -> Result<Layout> {
         let dir = dir.or(cluster_file.parent()).filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let dir = std::path::absolute(dir).map_err(|error| Failure::local(dir, &error))?;
-        // Symlinks resolved, as far as it exists: processes are known by the paths on their command lines.
+        // Resolve symlinks if the directory exists, because processes are identified by the paths on their command
+        // lines.
         let dir = dir.canonicalize().unwrap_or(dir);
         if dir.to_str().is_none() {
             return Err(Failure::usage(format!(
@@ -136,7 +137,7 @@ impl Layout {
         self.dir.join("up.toml")
     }
 
-    /// What machines of a cluster of several have where.
+    /// The file that records the installation paths on the machines of a multi-machine cluster.
     pub fn setup_toml(&self) -> PathBuf {
         self.dir.join("setup.toml")
     }
@@ -186,7 +187,7 @@ impl Layout {
         self.cluster_toml().exists()
     }
 
-    /// Makes the folder, unless it holds something that is not ours.
+    /// Creates the directory. Fails if it holds files that do not belong to a cluster.
     pub fn claim(&self) -> Result {
         let io = |error: std::io::Error| Failure::local(&self.dir, &error);
         fs::create_dir_all(&self.dir).map_err(io)?;
@@ -211,7 +212,7 @@ impl Layout {
         Ok(())
     }
 
-    /// Lets one `up` or `down` work on the folder at a time; until the lock is dropped.
+    /// Locks the directory until the result is dropped, so that only one `up` or `down` works on it at a time.
     pub fn lock_folder(&self) -> Result<FileLock> {
         let path = self.lock();
         let file = fs::OpenOptions::new().create(true).truncate(false).write(true).open(&path);

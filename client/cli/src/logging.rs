@@ -30,8 +30,8 @@ pub fn format_flag() -> Option<&'static str> {
 /// * s3s logs every refused request as an error, some with their bodies. The gateway itself logs its faults.
 const ROLE_FILTER: &str = "info,openraft=off,quinn_proto=error,fuser::reply=off,s3s=off";
 
-/// Installs the subscriber. A role's log goes to a file that others read, so its lines carry the time;
-/// a command's go to somebody who sees them at once.
+/// Installs the subscriber. A role's log goes to a file that is read later, so its lines carry the time. A command's
+/// log is seen at once.
 pub fn start(global: &Global, role: bool) -> Result {
     let default = if role { ROLE_FILTER } else { "off" };
     let text = global.log.as_deref().unwrap_or(default);

@@ -254,7 +254,7 @@ fn resolve(typed: &str) -> Vec<SocketAddr> {
 /// The address of a datanode that was removed.
 pub const NOWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
-/// Whether it may be the name of a directory for a machine.
+/// Checks that the name is valid for a machine's directory.
 pub fn check_name(name: &str) -> std::result::Result<(), String> {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     match name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.chars().all(plain) && name != "pki" {

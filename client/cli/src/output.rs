@@ -15,7 +15,7 @@ use crate::table::Table;
 use crate::text;
 use crate::units::TypedDuration;
 
-/// Where a listing of thousands of lines is gathered before it is written to a pipe.
+/// The size of the buffer for long output to a pipe.
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// The JSON fields whose IDs exceed `EXACT_MAX` in some clusters.
@@ -60,13 +60,13 @@ impl Output {
         }
     }
 
-    /// Bytes of the answer, as they are.
+    /// Writes bytes of the result unchanged.
     pub fn bytes(&self, bytes: &[u8]) -> Result {
         let mut stdout = self.stdout.lock();
         stdout.write_all(bytes).map_err(|error| Failure::stdout(&error))
     }
 
-    /// A line of the answer. A terminal shows it at once.
+    /// Writes a line of the result. A terminal shows it at once.
     pub fn line(&self, line: impl AsRef<[u8]>) -> Result {
         let mut stdout = self.stdout.lock();
         let written = stdout.write_all(line.as_ref()).and_then(|()| stdout.write_all(b"\n"));
@@ -108,7 +108,7 @@ impl Output {
         tell(text);
     }
 
-    /// One JSON object in one line; the schema number goes to its top.
+    /// Writes one JSON object on one line, and adds the schema number to it.
     pub fn object(&self, mut object: Value) -> Result {
         add_id_strings(&mut object);
         if let Value::Object(map) = &mut object {
@@ -128,14 +128,14 @@ impl Output {
         self.stdout.lock().flush().map_err(|error| Failure::stdout(&error))
     }
 
-    /// A remark beside the answer, for people.
+    /// Prints a note for people beside the result.
     pub fn note(&self, text: impl AsRef<str>) {
         if !self.quiet && !self.json {
             self.tell(&(text::block("", text.as_ref(), self.stderr_columns()) + "\n"));
         }
     }
 
-    /// A remark that only `-v` shows.
+    /// Prints a note that only `-v` shows.
     pub fn detail(&self, text: impl AsRef<str>) {
         if self.verbose {
             self.tell(&(text::block("", text.as_ref(), self.stderr_columns()) + "\n"));
@@ -182,7 +182,7 @@ impl Output {
         tell(&if self.json { failure.render(true) } else { failure.text(self.stderr_columns()) });
     }
 
-    /// Tells about a failed operand and goes on; a closed pipe or Ctrl-C ends the command all the same.
+    /// Reports a failed operand and continues. A closed pipe or Ctrl-C still ends the command.
     pub fn keep_going(&self, tally: &mut Tally, done: Result) -> Result {
         match done {
             Ok(()) => Ok(()),
@@ -200,7 +200,7 @@ impl Output {
         }
     }
 
-    /// A name as it is for programs, with control characters escaped for a terminal.
+    /// A name for output: unchanged for programs, and with control characters escaped for a terminal.
     pub fn name<'a>(&self, name: &'a [u8]) -> std::borrow::Cow<'a, [u8]> {
         if !self.stdout_is_terminal || !name.iter().any(|b| b.is_ascii_control() || *b >= 0x80) {
             return name.into();

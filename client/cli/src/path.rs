@@ -1,4 +1,4 @@
-//! A path in the cluster: absolute and normalised by construction, bytes of any kind in its names.
+//! A path in the cluster. It is always absolute and normalised, and its names need not be UTF-8.
 
 use std::cmp::Ordering;
 use std::ffi::OsStr;
@@ -13,7 +13,7 @@ use dfs_proto::{Name, limits};
 use crate::error::{Failure, Result};
 use crate::operands::{View, kernel};
 
-/// `/`, or names each led by a `/`. `.` and empty names are dropped, and `..` removes the name before it.
+/// `/`, or names that each follow a `/`. `.` and empty names are dropped, and `..` removes the name before it.
 ///
 /// The names of an operand are provisional until `operands::locate` has interpreted what the user typed.
 #[derive(Clone, Debug)]
@@ -210,7 +210,7 @@ pub fn parse_name(bytes: &[u8]) -> Result<Name> {
     })
 }
 
-/// For messages: control characters escaped, what is not UTF-8 replaced.
+/// Formats the path for messages. It escapes control characters, and replaces bytes that are not UTF-8.
 impl fmt::Display for DfsPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.names.is_empty() {

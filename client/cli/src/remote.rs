@@ -1,4 +1,4 @@
-//! The cluster by paths, on behalf of one caller: what the file verbs share.
+//! Access to the cluster by path, on behalf of one caller. The file commands share it.
 
 use std::collections::BTreeMap;
 
@@ -40,12 +40,12 @@ impl Remote {
         Ok(self.dfs.shutdown().await?)
     }
 
-    /// Attributes of what the path leads to, symlinks followed.
+    /// The attributes at a path, following symlinks.
     pub async fn stat(&self, path: &DfsPath) -> Result<Attr> {
         self.resolve(path, true).await.map_err(|failure| failure.at(path))
     }
 
-    /// As `stat`, but a symlink at the end is itself the answer.
+    /// As `stat`, but does not follow a symlink in the last component.
     pub async fn lstat(&self, path: &DfsPath) -> Result<Attr> {
         self.resolve(path, false).await.map_err(|failure| failure.at(path))
     }
@@ -110,8 +110,8 @@ impl Remote {
         }
     }
 
-    /// The attributes of a listed entry; `None` if it has gone since. They are not with it where the directory may be read and
-    /// not searched: that is an error, and not an empty directory.
+    /// The attributes of a listed entry, or `None` if it has been removed since. A listing lacks them if the directory
+    /// may be read but not searched. That is an error, and must not look like an empty directory.
     pub async fn attr_of(&self, parent: InodeId, entry: &DirEntry) -> Result<Option<Attr>> {
         match &entry.attr {
             Some(attr) => Ok(Some(attr.clone())),
@@ -145,8 +145,8 @@ impl Remote {
         Ok(if self.dfs.scope().await?.users.map(&self.caller).uid == 0 { Purpose::All } else { Purpose::Show })
     }
 
-    /// Everything at and below `path`, a directory before what is in it. Symlinks are not followed,
-    /// except `path` itself where `follow`.
+    /// Walks everything at and below `path`, each directory before its entries. It follows no symlinks, except `path`
+    /// itself if `follow` is set.
     pub async fn walk(&self, path: &DfsPath, follow: bool, purpose: Purpose) -> Result<Walk<'_>> {
         let attr = if follow { self.stat(path).await? } else { self.lstat(path).await? };
         Ok(Walk {
@@ -179,7 +179,7 @@ impl Remote {
     }
 }
 
-/// A walk over a tree, in no more memory than one page for each level.
+/// A walk over a tree. It keeps one page in memory for each level.
 pub struct Walk<'a> {
     remote: &'a Remote,
     purpose: Purpose,
@@ -195,7 +195,7 @@ struct Level {
     page: std::vec::IntoIter<DirEntry>,
 }
 
-/// One step of a walk: where, what, and how far below the start.
+/// One step of a walk: the path, the attributes, and the depth below the start.
 pub struct Visit {
     pub path: DfsPath,
     pub attr: Attr,
@@ -203,7 +203,7 @@ pub struct Visit {
 }
 
 impl Walk<'_> {
-    /// The next inode, or `None` at the end. After an error the walk goes on behind what failed.
+    /// The next inode, or `None` at the end. After an error, the walk continues with the next entry.
     pub async fn next(&mut self) -> Result<Option<Visit>> {
         if let Some((path, attr)) = self.start.take() {
             self.enter(&path, &attr);
@@ -251,7 +251,7 @@ impl Walk<'_> {
         }
     }
 
-    /// Goes round what lies below the directory just returned.
+    /// Skips the contents of the directory that was just returned.
     pub fn skip_below(&mut self, step: &Visit) {
         if self.stack.last().is_some_and(|level| level.path == step.path && step.attr.kind == FileKind::Directory) {
             self.stack.pop();

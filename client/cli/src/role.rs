@@ -1,4 +1,6 @@
-//! How processes are told to stop, and how failures of namenode, datanode and mount are told.
+//! Handles the signals that stop a process, and reports the failures of a namenode, a datanode or a mount.
+//!
+//! For a role, the first SIGTERM or SIGINT requests an orderly stop, and the second ends the process at once.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -61,7 +63,7 @@ fn stop_by_signals(on_hangup: bool) -> Result<CancellationToken> {
     Ok(stop)
 }
 
-/// Has the first Ctrl-C, SIGTERM or end of the terminal cancel a command, so that it can remove what it left half done.
+/// Makes the first Ctrl-C, SIGTERM or terminal hang-up cancel a command, so that it can remove its unfinished work.
 pub fn interrupt_by_signals(interrupt: &CancellationToken) -> Result {
     let mut kinds = vec![SignalKind::interrupt(), SignalKind::terminate()];
     if !started_under_nohup() {
@@ -82,13 +84,13 @@ pub fn started_under_nohup() -> bool {
     ignores_hangup(&std::fs::read_to_string("/proc/self/status").unwrap_or_default())
 }
 
-/// By the process's `/proc/PID/status`, where SIGHUP, number 1, is the lowest bit.
+/// Reads the text of `/proc/PID/status`, in whose signal masks SIGHUP, number 1, is the lowest bit.
 fn ignores_hangup(status: &str) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)
 }
 
-/// A role could not start or had to end; each layer of the error is a cause.
+/// The failure of a role that could not start or had to stop. Each layer of the error becomes a cause.
 pub fn failed(what: &str, error: &anyhow::Error) -> Failure {
     let is_wrong_directory = |cause: &(dyn std::error::Error + 'static)| {
         matches!(cause.downcast_ref(), Some(HomeError::Foreign { .. } | HomeError::NotOurs(_)))

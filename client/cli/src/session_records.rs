@@ -19,7 +19,7 @@ pub fn session_folder() -> Option<PathBuf> {
 }
 
 /// The session folder, if it records a session of this cluster whose process is gone. Until that session ends, requests
-/// for its private directories wait.
+/// for its delegated directories wait.
 pub fn killed_sessions(config: &ClusterConfig) -> Option<PathBuf> {
     let (folder, cluster) = (session_folder()?, config.cluster.to_string());
     let is_killed = |entry: fs::DirEntry| {

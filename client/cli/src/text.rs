@@ -1,4 +1,6 @@
 //! Text for people: escaping, shell quoting, plurals and wrapping.
+//!
+//! Escaped text stays on one line and cannot control the terminal. A wrapped command can still be copied and run.
 
 use std::borrow::Cow;
 use std::fmt::Write;

@@ -133,7 +133,7 @@ pub fn permissions(mode: u16) -> String {
     text
 }
 
-/// Seconds from then, in seconds since 1970, until now.
+/// The seconds since `then_s`, which is a Unix time.
 pub fn ago_s(then_s: u64) -> u64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     now.as_secs().saturating_sub(then_s)

@@ -14,7 +14,7 @@ use crate::error::{Failure, Result};
 
 /// Permission bits that new files of this process do not get.
 pub fn umask() -> u16 {
-    // The mask can only be read by setting it. Called before other threads make files.
+    // The mask can only be read by setting it, so the first call must come before other threads create files.
     static MASK: OnceLock<u16> = OnceLock::new();
     *MASK.get_or_init(|| {
         let mask = rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));

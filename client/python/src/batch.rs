@@ -9,7 +9,7 @@ use crate::remote::Remote;
 /// The length of one read. The client's deadline applies to each.
 const PIECE_BYTES: u64 = 4 << 20;
 
-/// Ranges in flight. A connection carries 256 requests, and other threads need some of them.
+/// The most ranges in flight. A connection carries 256 requests, and other threads need some of them.
 const READS_MAX: usize = 64;
 
 /// A start and an end, as in a Python slice.

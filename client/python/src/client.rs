@@ -111,7 +111,8 @@ impl Client {
         self.call(py, directory, |remote, path| async move { remote.mode_of_copy(source, &path).await })
     }
 
-    /// This and the next are methods, because a forked child reaches its copy of the extension only through a client.
+    /// This function and the next one are methods, because a forked child reaches its copy of the extension only
+    /// through a client.
     #[staticmethod]
     fn local_mode(source: Source, gid: u32, umask: u16, default: Option<Vec<u8>>) -> PyResult<u16> {
         permissions::local_mode(source, gid, umask, default).map_err(|error| convert::os_error(&error, b"."))

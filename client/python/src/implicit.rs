@@ -1,4 +1,4 @@
-//! Brings back the directories of an upload that the S3 gateway has removed. The gateway removes the directories that it
+//! Recreates the directories of an upload that the S3 gateway has removed. The gateway removes the directories that it
 //! created when they become empty, and cannot see a file that has no name yet.
 
 use dfs_client::files::entries::Entries;

@@ -1,4 +1,4 @@
-//! The cluster by paths, on behalf of the process's user.
+//! Accesses the cluster by path, on behalf of the process's user.
 
 use std::sync::Arc;
 

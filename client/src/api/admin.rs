@@ -24,28 +24,30 @@ use crate::config::NodeAddr;
 use crate::deadline::Deadline;
 use crate::error::{Error, Result, expect_reply, next_cursor, unexpected_answer};
 
-/// A namenode that does not tell its status by then counts as away.
+/// A namenode that does not report its status within this time counts as unreachable.
 const STATUS: Duration = Duration::from_secs(5);
 
-/// For a namenode to look at its disk.
+/// How long a namenode may take to report its disk space.
 const DISK: Duration = Duration::from_secs(1);
 
-/// Once somebody has answered, how long the leader gets to answer too.
+/// How long the client waits for the leader's answer once another namenode has answered.
 const LEADER_GRACE: Duration = Duration::from_secs(1);
 
-/// A datanode has to open a folder, make its parts and sync them.
+/// The deadline of a management request, for which a datanode may have to open a directory, create its contents and
+/// sync them.
 const MANAGE: Duration = Duration::from_secs(30);
 
-/// Work that visits every row takes its time.
+/// The deadline of a request that visits every row.
 const THOROUGH: Duration = Duration::from_secs(600);
 
-/// For clients to store what they did, and for files that are synced all the time to be committed.
+/// The deadline of a snapshot, which waits for clients to store their changes and for constantly synced files to be
+/// committed.
 const SNAPSHOT: Duration = Duration::from_secs(60);
 
-/// Mostly it is a moment's work.
+/// The deadline of one attempt at a snapshot, which usually takes only a moment.
 const SNAPSHOT_ATTEMPT: Duration = Duration::from_secs(2);
 
-/// A leader answers by then that a change still runs, and is asked again.
+/// Within this time the leader replies that a change is still running, and the client asks again.
 const CHANGE: Duration = Duration::from_secs(25);
 
 const PAUSE: Duration = Duration::from_millis(200);
@@ -323,7 +325,8 @@ impl Dfs {
     /// `Exists` if a snapshot has that name.
     pub async fn take_snapshot(&self, name: &Name) -> Result<u32> {
         let request = AdminRequest::TakeSnapshot { name: name.clone(), mark: rand::random() };
-        // A leader that dies meanwhile says nothing: soon asked again, whoever leads then knows the request by its mark.
+        // A leader that dies meanwhile sends no reply, so retry soon. The next leader recognises the request by its
+        // `mark`.
         match self
             .admin_until(request, self.spanning_attempt(SNAPSHOT_ATTEMPT).await?, Deadline::after(SNAPSHOT))
             .await?
@@ -340,7 +343,7 @@ impl Dfs {
     pub async fn remove_snapshot(&self, name: &Name) -> Result<()> {
         let was_there = self.snapshots().await?.list.iter().any(|snapshot| snapshot.name == *name);
         match self.admin(AdminRequest::RemoveSnapshot { name: name.clone() }, STATUS).await {
-            // A request of which no answer came, and that was sent again, may have done it.
+            // An earlier attempt whose reply was lost may have removed the snapshot.
             Err(error) if error.kind == ErrorKind::NotFound && was_there => Ok(()),
             done => done.map(|_| ()),
         }

@@ -133,7 +133,7 @@ fn shut_down(client: &Arc<Client>) -> Boxed<'_, Result<()>> {
         let drained = client.drain_writes().await;
         let tell_reads =
             async || Deadline::after(CLOSE_SESSION).bound("updating access times", client.tell_reads()).await.ok();
-        // Twice: some can only be told when the namenode knows of the open.
+        // Report twice, because some reads can be reported only after the namenode knows of the open.
         tell_reads().await;
         let outcome = drained.and(client.told_of_all().await).and(client.check_losses().await);
         tell_reads().await;

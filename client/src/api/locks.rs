@@ -162,7 +162,7 @@ impl Dfs {
         let dfs = self.at(inode).await?;
         loop {
             let session = dfs.client.session(dfs.client.deadline()).await?;
-            // After an expiry the query waits for the replay, which waits for the book.
+            // After an expiry the query waits for the replay, which waits for the lock table.
             match session.expired.run_until_cancelled(dfs.test_lock_in(session.id(), inode, claim)).await {
                 Some(found) if !session.expired.is_cancelled() => return found,
                 _ => {}
@@ -176,7 +176,8 @@ impl Dfs {
         inode: InodeId,
         claim: LockClaim,
     ) -> Result<Option<(LockClaim, bool)>> {
-        // Held until there is an answer: with a delegation the cluster no longer knows of locks here.
+        // Hold the lock table until the answer arrives, because a new delegation would hide this client's locks from
+        // the leader.
         let book = if self.client.locks.has(inode) { self.book(own, inode).await? } else { None };
         if let Some(book) = &book
             && decides(&self.client, inode, book)
@@ -208,7 +209,7 @@ impl Dfs {
             if decides(&dfs.client, inode, &book) && book.in_the_way(&claim).is_none() {
                 return Ok(Chance::Here);
             }
-            // Whoever waits does so in the cluster's queue, where circles are noticed.
+            // A caller waits in the leader's queue, where deadlocks are detected.
             if decides(&dfs.client, inode, &book) {
                 drop(book);
                 delegation::give_back(&dfs.client, inode).await?;
@@ -260,7 +261,7 @@ impl Dfs {
         }
         let deadline = dfs.client.deadline();
         while !current.lease_lasts() {
-            // What is open is announced with the next renewal.
+            // The next renewal reports the open files.
             if let Err(error) = dfs.client.sessions.renew(&current).await {
                 debug!(%session, %error, "the session expired and its locks are lost");
                 dfs.client.session_expired(session);
@@ -280,8 +281,7 @@ impl Dfs {
         self.client.sessions.current().filter(|current| current.id() == session).ok_or_else(lost)
     }
 
-    /// What is known of a file's locks, for this caller alone. `None` if the client neither gets delegations nor
-    /// reclaims locks.
+    /// Locks the file's lock table for this caller. `None` if the client neither gets delegations nor reclaims locks.
     pub(super) async fn book(&self, session: SessionId, inode: InodeId) -> Result<Option<OwnedMutexGuard<Book>>> {
         if !self.client.private.is_wanted() && !self.client.losses.is_mount() {
             return Ok(None);
@@ -289,7 +289,7 @@ impl Dfs {
         let book = self.client.locks.of(inode, session);
         let deadline = self.client.deadline();
         let mut book = deadline.bound("waiting for another lock operation on the file", book.lock_owned()).await?;
-        // There may be another session meanwhile, and its locks in the book.
+        // Another session may have begun meanwhile, and put its locks in the table.
         self.current(session)?;
         book.enter(session, Instant::now());
         Ok(Some(book))
@@ -317,7 +317,7 @@ impl Dfs {
             let changed = self.client.mutate_in(session, &Caller::ROOT, op, self.client.deadline()).await;
             changed.map_err(|failed| self.lock_error(session.id(), failed.error))
         };
-        // The caller holds the file's book, which a mount reads when it ends.
+        // The caller holds the file's lock table, which a mount reads when it ends.
         self.client.stopped.run_until_cancelled(change).await.unwrap_or_else(|| Err(lost()))
     }
 

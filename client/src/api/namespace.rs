@@ -121,7 +121,7 @@ impl Dfs {
             return self.set_private_attr(caller, inode, set).await;
         }
         if let Some(file) = self.client.files.get(inode).filter(|_| touches_bytes) {
-            // Bytes written before must not undo it by being committed after it.
+            // Earlier writes must not undo the change by being committed after it.
             let through_handle = set.size_bytes.is_some() && handle.is_some_and(|handle| handle.mode().write);
             return self.client.set_size(caller, &file, set, through_handle).await;
         }
@@ -202,7 +202,7 @@ impl Dfs {
                     self.client.confirm_writer(opener, &handle, began).await?;
                     Some(File::new(handle))
                 }
-                // The namenode has not heard of it yet; or it has by now, and may be asked.
+                // The file is still only in the local copy, or else the namenode knows it by now and can open it.
                 (Some(mode), None) => match self.client.opened_privately(caller, &attr, mode, created)? {
                     Some(handle) => Some(File::new(handle)),
                     None => Some(File::new(self.client.open(opener, attr.inode, mode).await?)),
@@ -237,7 +237,7 @@ impl Dfs {
         if name.kind() == XattrKinds::CAPABILITY
             && let Some(file) = dfs.client.files.get(inode).filter(|file| !file.inner.lock().writes.is_empty())
         {
-            // Bytes take it away, and these were written before.
+            // A write removes the capability, so commit the earlier writes first.
             dfs.client.flush(&file, dfs.client.deadline()).await?;
         }
         dfs.attr_reply(caller, Op::SetXattr { inode, name: name.clone(), value, mode }).await
@@ -398,8 +398,8 @@ impl Dfs {
         expect_reply!(reply, Answer::StatFs(statfs) => statfs, "StatFs")
     }
 
-    /// Of a file in a private directory. Bytes that are still to be committed do not change the time of its last change
-    /// any more, if that is set.
+    /// Sets attributes of a file in a delegated directory. If that sets the mtime, the commit of buffered writes no
+    /// longer changes it.
     async fn set_private_attr(&self, caller: &Caller, inode: InodeId, set: SetAttr) -> Result<Attr> {
         let file = self.client.files.get(inode).filter(|_| set.mtime.is_some());
         let written = file.as_ref().and_then(|file| file.inner.lock().writes.replace_mtime(None));
@@ -409,7 +409,7 @@ impl Dfs {
             let later = inner.writes.mtime();
             inner.writes.replace_mtime(later.or(Some(written)));
             drop(inner);
-            // Without it they may have been lent.
+            // The kernel may have cached the attributes without the writes' mtime.
             self.client.watch.lent.take_back_soon(vec![inode]);
         }
         changed
@@ -428,15 +428,15 @@ impl Dfs {
         let OpReply::Removed { inode } = self.client.mutate(caller, op).await? else {
             return Err(unexpected_answer("an unlink or rename"));
         };
-        // What a rename replaces may yet be opened by whoever has just looked it up, also if it is open here for
-        // somebody who is about to close it. It goes a moment later: with `release_replaced`, or when the leader hears
-        // that it is closed.
+        // This skips a file that a rename replaces. A program that has just looked it up may still open it, even if its
+        // current user is about to close it. It is deleted a moment later, by `release_replaced` or when the leader
+        // learns of its close.
         if let Some(attr) = inode.as_ref().filter(|attr| attr.nlink == 0 && unlinks) {
             let releasing = self.client.releasing(attr.inode).await;
             if releasing.is_none() {
                 self.client.lost_its_name(attr.inode).await;
             } else if let Some(file) = self.client.files.get(attr.inode) {
-                // Closed before its bytes were stored.
+                // The file was closed before its data was stored.
                 self.client.discard_removed(&file);
             }
         }

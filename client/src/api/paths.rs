@@ -16,7 +16,7 @@ use crate::files::entries::Entries;
 use crate::files::reserved::Purpose;
 use crate::mode::OpenMode;
 
-/// Symlinks followed in one path, as Linux has it.
+/// The most symlinks that are followed in one path, as in Linux.
 const SYMLINKS_MAX: usize = 40;
 
 impl Dfs {
@@ -35,7 +35,7 @@ impl Dfs {
     /// Those of [`Dfs::resolve`].
     pub async fn resolve_nofollow(&self, caller: &Caller, path: impl AsRef<[u8]>) -> Result<Attr> {
         let path = path.as_ref();
-        // A slash at the end asks for a directory, so for what the symlink leads to.
+        // A trailing slash asks for a directory, so the symlink is followed.
         Walker::new(self, caller, path)?.finish(path.ends_with(b"/")).await
     }
 
@@ -73,7 +73,7 @@ impl Dfs {
                     let options = MakeOptions { exclusive: true, ..MakeOptions::default() };
                     match self.make(caller, at.inode, &name, NewNode::Directory, mode, options).await {
                         Ok(made) => made.attr,
-                        // Somebody else was faster.
+                        // Another caller has created the name meanwhile.
                         Err(error) if error.kind == ErrorKind::Exists => self.resolve(caller, &reached).await?,
                         Err(error) => return Err(error.context(shown(&reached))),
                     }
@@ -157,7 +157,7 @@ struct Walker<'a> {
     dfs: &'a Dfs,
     caller: &'a Caller,
     path: &'a [u8],
-    /// Components still to take.
+    /// The components that remain to be resolved.
     left: VecDeque<Vec<u8>>,
 }
 
@@ -174,7 +174,7 @@ impl<'a> Walker<'a> {
         while let Some(component) = self.left.pop_front() {
             require_directory(&at, self.path)?;
             if component == b".." {
-                // One entry is enough: the page tells the parent.
+                // One entry is enough, because each page names the parent.
                 let parent = dfs.read_dir(caller, at.inode, 0, 1, false).await.map_err(failed)?.parent;
                 at = dfs.getattr(caller, parent).await.map_err(failed)?;
                 continue;
@@ -248,9 +248,9 @@ pub struct Walk {
     dfs: Dfs,
     caller: Caller,
     start: Option<WalkEntry>,
-    /// The directory returned last, which is gone into next.
+    /// The directory that was returned last, into which the walk descends next.
     into: Option<Level>,
-    /// From the start down to where the walk is; memory is one page of names for each.
+    /// The open directories from the start down to the current one. Each holds one page of names.
     open: Vec<Level>,
 }
 

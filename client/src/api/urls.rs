@@ -10,7 +10,7 @@ use crate::api::dfs::Dfs;
 use crate::config::ClusterConfig;
 use crate::error::Result;
 
-/// `dfs df` prints so many digits of the cluster's ID.
+/// `dfs df` prints this many digits of the cluster's ID.
 const ID_DIGITS_MIN: usize = 8;
 
 const LOOKUP_WAIT: Duration = Duration::from_secs(10);

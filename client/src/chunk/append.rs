@@ -6,7 +6,7 @@
 //! their work, so nothing is resent while enough of them remain. A chain fails as a whole, and its unacknowledged data
 //! is resent.
 //!
-//! In a journal, data is *promised* as soon as enough lanes have synced it, while the others may lag (*trail*). See
+//! In a journal, data counts as *journaled* as soon as enough lanes have synced it, while the others may lag. See
 //! `namenode/CONSISTENCY.md`, section 4.1.
 
 use std::collections::VecDeque;
@@ -20,24 +20,24 @@ pub(crate) struct PieceId(pub u64);
 #[derive(Debug)]
 pub(crate) struct AppendState {
     lanes: Vec<LaneState>,
-    /// Numbers of the lanes, in the order in which they are asked to sync.
+    /// The indexes of the lanes, in the order in which they are asked to sync.
     order: Vec<usize>,
-    /// Replicas that a byte must have to count as written.
+    /// The number of replicas that must have a byte before it counts as written.
     required: usize,
-    /// The replicas that have all that was acknowledged. Never fewer than required: those whose failure leaves too few
-    /// stay, for what they had acknowledged before.
+    /// The replicas that have all acknowledged data. There are never fewer than `required`: a replica whose failure
+    /// would leave too few stays listed, for the data that it acknowledged before.
     counted: Vec<NodeId>,
     /// Where the next piece goes.
     next: u32,
     frames: u32,
-    /// Placed and not acknowledged, with where they end, in order.
+    /// The unacknowledged pieces in order, each with its end offset.
     pieces: VecDeque<(PieceId, u32)>,
     last_piece: u64,
     /// Where the last acknowledged piece ends.
     acked: u32,
-    /// The most that enough replicas have synced at any time. No commit names more.
+    /// The highest offset that enough replicas have ever synced. No commit goes beyond it.
     durable: u32,
-    /// Where the last promise ends, and the replicas that counted when it was made.
+    /// Where the journaled data ends, and the replicas that were in `counted` when it was journaled.
     promised: (u32, Vec<NodeId>),
     closing: bool,
     end: Option<End>,
@@ -46,31 +46,31 @@ pub(crate) struct AppendState {
 #[derive(Debug)]
 struct LaneState {
     nodes: Vec<NodeId>,
-    /// How many of them, from the first one on, sync when they are asked to. No more than are required: the disks of
-    /// the others need not be waited for.
+    /// How many of the lane's datanodes, from the first on, sync when asked. This is at most `required`, so the client
+    /// need not wait for the disks of the others.
     prompt: usize,
     written: u32,
     synced: u32,
-    /// Up to here it has been asked to sync.
+    /// The offset up to which the lane has been asked to sync.
     sync_wanted: u32,
     failed: bool,
-    /// Nothing more comes of it: it has failed, be it after the chunk's end, or was given up.
+    /// The lane will acknowledge nothing more. It has failed, possibly after the end of the chunk, or was abandoned.
     silent: bool,
 }
 
 /// How the chunk ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct End {
-    /// Too few replicas are left for what is not committed yet, or none that has synced.
+    /// Too few replicas are left for the uncommitted data, or none that has synced it.
     pub lost: bool,
 }
 
-/// What an acknowledgement or a failure settles.
+/// The consequences of an acknowledgement or a failure.
 #[derive(Default, PartialEq, Eq, Debug)]
 pub(crate) struct Settled {
     pub acked: Vec<PieceId>,
     pub failed: Vec<PieceId>,
-    /// A lane failed, and the others are to finish and sync what they were given.
+    /// A lane failed, and the others must finish and sync the data that they were given.
     pub closed: bool,
     /// The chunk ended just now.
     pub ended: bool,
@@ -100,7 +100,7 @@ impl AppendState {
         }
     }
 
-    /// Reserves what comes next for runs of so many bytes; `None` if they do not fit or the chunk takes no more.
+    /// Reserves the next part of the chunk for runs of these lengths. `None` if they do not fit or the chunk is closed.
     pub fn place(&mut self, runs: impl IntoIterator<Item = u32>) -> Option<(PieceId, u32)> {
         let at = self.next;
         let (len, frames) =
@@ -117,7 +117,7 @@ impl AppendState {
         Some((id, at))
     }
 
-    /// A lane says how far it is. What it cannot have is cut to what it can.
+    /// Handles a lane's acknowledgement. Offsets that the lane cannot have reached are clamped.
     pub fn handle_ack(&mut self, lane: usize, written: u32, synced: u32) -> Settled {
         let next = self.next;
         let lane = &mut self.lanes[lane];
@@ -131,7 +131,7 @@ impl AppendState {
         settled
     }
 
-    /// A lane failed, by the fault of `node`.
+    /// Handles the failure of a lane, which `node` caused.
     pub fn handle_failure(&mut self, lane: usize, node: NodeId) -> Settled {
         let mut settled = Settled::default();
         self.lanes[lane].silent = true;
@@ -139,7 +139,8 @@ impl AppendState {
             return settled;
         }
         self.lanes[lane].failed = true;
-        // A lane of one node fails with it. In a chain all but the failed node keep what they acknowledged.
+        // A lane of one datanode fails with that datanode. In a chain, all but the failed one keep what they
+        // acknowledged.
         let failed = match self.lanes[lane].nodes[..] {
             [only] => only,
             _ => node,
@@ -161,12 +162,12 @@ impl AppendState {
         settled
     }
 
-    /// Ends the chunk although no lane failed: nobody may append any more. Nothing of it counts but what
-    /// is committed.
+    /// Ends the chunk although no lane failed, because appends are no longer allowed. Only its committed data remains
+    /// valid.
     pub fn abandon(&mut self) -> Settled {
         self.lanes.iter_mut().for_each(|lane| lane.silent = true);
         if let Some(end) = &mut self.end {
-            // Already settled; but what it holds can no longer be committed.
+            // The chunk has already ended, but its data can no longer be committed.
             let ended = !end.lost;
             end.lost = true;
             return Settled { ended, ..Settled::default() };
@@ -175,8 +176,8 @@ impl AppendState {
         Settled { failed: self.pieces.drain(..).map(|(id, _)| id).collect(), ended: true, ..Settled::default() }
     }
 
-    /// No more pieces. What is placed is finished and synced, then the chunk ends by itself. `false` if
-    /// it was closing already.
+    /// Stops accepting pieces. The placed pieces are finished and synced, and then the chunk ends. Returns `false` if
+    /// it was already closing.
     pub fn close(&mut self) -> bool {
         if self.closing || self.end.is_some() {
             return false;
@@ -187,8 +188,8 @@ impl AppendState {
         true
     }
 
-    /// The lanes that have to be asked to sync so that enough replicas sync all up to `end`; notes that they are asked.
-    /// No more than that, if there is time: others would only be in the way where disks are shared.
+    /// Returns the lanes to ask so that enough replicas sync up to `end`, and records them as asked. It asks no more
+    /// lanes than necessary, because further syncs only slow shared disks.
     pub fn want_sync(&mut self, end: u32) -> Vec<usize> {
         let mut replicas = 0;
         let enough = |&lane: &usize| {
@@ -202,7 +203,8 @@ impl AppendState {
         self.ask(wanted, end)
     }
 
-    /// As `want_sync`, when those who were asked let others wait: now all are, and the slow ones come last from then on.
+    /// As `want_sync`, after the chosen lanes have been too slow. It asks all lanes, and moves the slow ones to the end
+    /// of the order.
     pub fn want_sync_of_all(&mut self, end: u32) -> Vec<usize> {
         let lanes = &self.lanes;
         self.order.sort_by_key(|&lane| (lanes[lane].synced < end, lanes[lane].sync_wanted >= end));
@@ -212,7 +214,7 @@ impl AppendState {
     fn ask(&mut self, mut wanted: Vec<usize>, end: u32) -> Vec<usize> {
         let ended = self.end.is_some();
         wanted.retain(|&lane| !ended && !self.lanes[lane].failed && self.lanes[lane].sync_wanted < end);
-        // What is placed behind that may not have been sent yet.
+        // Data that is placed beyond `end` may not have been sent yet.
         wanted.iter().for_each(|&lane| self.lanes[lane].sync_wanted = end);
         wanted
     }
@@ -228,7 +230,7 @@ impl AppendState {
         self.lanes.iter().map(|lane| lane.synced).filter(|&end| self.is_synced(end)).max().unwrap_or(0)
     }
 
-    /// A new commit may put bytes up to this offset into files: a power cut cannot take them.
+    /// A new commit may put bytes up to this offset into files, because they survive a power cut.
     pub fn commit_limit(&self) -> u32 {
         self.synced().max(self.promised.0)
     }
@@ -243,18 +245,19 @@ impl AppendState {
         self.end.is_some_and(|end| end.lost || self.commit_limit() < self.acked)
     }
 
-    /// Whether lanes that are not asked to sync may trail. Not where one copy is enough: the death of one node would take
-    /// what was promised.
+    /// Whether lanes that are not asked to sync may lag. They may not if one replica is enough, because the death of
+    /// one datanode would then lose journaled data.
     pub fn may_trail(&self) -> bool {
         self.required > 1
     }
 
-    /// Whether everything up to `end`, which is where a piece ends, can be promised.
+    /// Whether everything up to `end`, which is the end of a piece, can count as journaled.
     pub fn can_promise(&self, end: u32) -> bool {
         self.is_synced(end) && (self.may_trail() || self.acked >= end)
     }
 
-    /// Promises it if that can be done. Not while a commit is under way, which has looked whether a lane trails.
+    /// Marks the data up to `end` as journaled, if possible. Must not be called while a commit is in flight, because
+    /// that has already checked for lagging lanes.
     pub fn promise(&mut self, end: u32) -> bool {
         let can = self.can_promise(end);
         if can {
@@ -264,14 +267,15 @@ impl AppendState {
         can
     }
 
-    /// Whether a lane that still works lacks something that was promised. Until it has that, nothing is to be committed,
-    /// and the lane goes on even if the chunk has ended.
+    /// Whether a working lane lacks journaled data. Until it has that data, nothing may be committed, and the lane
+    /// continues even if the chunk has ended.
     pub fn trails(&self) -> bool {
         self.lanes.iter().any(|lane| !lane.silent && lane.written < self.promised.0)
     }
 
-    /// The length that a commit may name once no lane trails, and its replicas: what all of these have acknowledged. But
-    /// if too many failed before they all had what was promised, it is that, on all who may have it: some may be short.
+    /// The length that a commit may name once no lane lags, and its replicas. Normally that is what all those replicas
+    /// have acknowledged. If too many failed before all had the journaled data, it is the journaled length with all
+    /// replicas that may have it, some of which may be short.
     pub fn committable(&self) -> (u32, &[NodeId]) {
         let (promised, replicas) = &self.promised;
         if *promised > self.acked { (*promised, replicas) } else { (self.acked, &self.counted) }
@@ -311,7 +315,7 @@ impl AppendState {
         self.pieces.is_empty()
     }
 
-    /// Takes out the pieces that every lane has, and ends the chunk once it is closed and all of it is synced.
+    /// Removes the pieces that every lane has acknowledged, and ends the chunk once it is closed and fully synced.
     fn progress(&mut self, settled: &mut Settled) {
         let live = || self.lanes.iter().filter(|lane| !lane.failed);
         let written = live().map(|lane| lane.written).min().unwrap_or(0);
@@ -328,14 +332,14 @@ impl AppendState {
     }
 }
 
-/// Bytes of a frame in a long run. Who reads a few bytes has to read and verify the whole frame: from a disk 16 KiB
-/// come in two thirds of the time of 64 KiB, and over a network in a quarter. A smaller one is hashed at a lower rate,
-/// and costs all others the more headers.
+/// The size of a frame in a long run. A read of a few bytes must fetch and verify a whole frame. 16 KiB take two thirds
+/// of the time of 64 KiB from a disk, and a quarter over a network. Smaller frames are hashed at a lower rate, and need
+/// more headers.
 pub(crate) const FRAME_CUT: u32 = 16 << 10;
 const _: () = assert!(FRAME_CUT <= FRAME_MAX && CHUNK_MAX / FRAME_CUT <= CHUNK_FRAMES_MAX / 2);
 
-/// Frames of a run at `at`: they end at multiples of `FRAME_CUT` in the chunk, so that a long one has
-/// full frames however it is cut into pieces.
+/// The number of frames in a run at `at`. Frames end at multiples of `FRAME_CUT` in the chunk, so a long run has full
+/// frames however it is cut into pieces.
 fn frames_of(at: u32, len: u32) -> u32 {
     (at % FRAME_CUT + len).div_ceil(FRAME_CUT)
 }

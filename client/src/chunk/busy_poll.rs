@@ -9,30 +9,31 @@ use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-/// Between looks. Together they are what a slow disk costs in vain.
+/// The pauses between attempts. Their sum is the time that is wasted on a slow disk.
 const NAPS: [Duration; 4] =
     [Duration::from_micros(30), Duration::from_micros(30), Duration::from_micros(60), Duration::from_micros(120)];
 
-/// So many reads are left to other threads at most before a disk that was slow is tried again.
+/// At most this many reads are left to other threads before a slow disk is polled again.
 const PASSED_MAX: u32 = 1023;
 
 thread_local! {
-    /// Set when this thread's naps end on time, and not 50 us later as the kernel would have it.
+    /// Set once this thread's timer slack is reduced. By default, the kernel may end a sleep 50 us late.
     static PUNCTUAL: OnceCell<()> = const { OnceCell::new() };
 }
 
 #[derive(Default)]
 pub(super) struct Patience {
-    /// Somebody waits. One at a time, so that there are threads for other requests.
+    /// Whether a thread is polling. Only one polls at a time, so that threads remain for other requests.
     waiting: AtomicBool,
-    /// Reads to be left to other threads from now on.
+    /// How many further reads are left to other threads.
     passing: AtomicU32,
-    /// How many were so the last time; doubles while waiting is in vain.
+    /// The last initial value of `passing`. It doubles each time that polling fails.
     passed: AtomicU32,
 }
 
 impl Patience {
-    /// Looks several times within a quarter of a millisecond. Not at all in a task of the runtime, whose thread others need.
+    /// Calls `look` several times within a quarter of a millisecond. Does nothing in a task of the runtime, whose
+    /// thread other tasks need.
     pub fn look_again<T>(&self, look: impl Fn() -> Option<T>) -> Option<T> {
         let passes = |passing: u32| passing.checked_sub(1);
         if tokio::task::try_id().is_some()
@@ -43,7 +44,7 @@ impl Patience {
         }
         PUNCTUAL.with(|punctual| {
             punctual.get_or_init(|| {
-                // Without it naps are longer, and nothing else.
+                // A failure only makes the sleeps longer.
                 let _ = rustix::thread::set_current_timer_slack(NonZeroU64::new(1));
             });
         });

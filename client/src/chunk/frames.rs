@@ -7,14 +7,15 @@ use dfs_rpc::virtual_time::Cost;
 
 use crate::chunk::append::frame_bounds;
 
-/// Frames that follow each other, with their bytes.
+/// Consecutive frames with their bytes.
 pub(crate) struct Frames {
     headers: Vec<FrameHeader>,
-    /// Each holds whole frames, as many as lay in one of the writer's buffers.
+    /// Each span holds the whole frames that lay in one of the writer's buffers.
     spans: Vec<Bytes>,
 }
 
-/// The frames of runs one behind the other from `at` on, without a copy wherever the writer's buffers are large enough.
+/// Cuts consecutive runs into frames from offset `at` on. It avoids a copy wherever the writer's buffers are large
+/// enough.
 pub(crate) fn cut(chunk: ChunkId, mut at: u32, runs: Vec<Vec<Bytes>>) -> Frames {
     let (mut headers, mut spans) = (Vec::new(), Vec::with_capacity(runs.len()));
     for run in runs {
@@ -36,7 +37,7 @@ pub(crate) fn cut(chunk: ChunkId, mut at: u32, runs: Vec<Vec<Bytes>>) -> Frames 
     Frames { headers, spans }
 }
 
-/// The items that have the frames with their bytes, ready to send.
+/// Encodes the frames and their bytes as stream items.
 pub(crate) fn items(frames: &Frames) -> Vec<Bytes> {
     let mut source = Rope { pieces: frames.spans.clone().into_iter(), current: Bytes::new() };
     let mut parts = Vec::with_capacity(frames.spans.len() + 2);
@@ -57,7 +58,7 @@ struct Rope {
 }
 
 impl Rope {
-    /// How many of the next bytes lie in one piece; 0 at the end.
+    /// How many of the next bytes are in one buffer; 0 at the end.
     fn contiguous(&mut self) -> usize {
         if self.current.is_empty() {
             self.current = self.pieces.find(|piece| !piece.is_empty()).unwrap_or_default();

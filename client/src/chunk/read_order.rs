@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
-/// How long anybody waits for the one in front. The order is good for speed and nothing else.
+/// How long a reader waits for the one before it. The order matters only for speed.
 const PATIENCE: Duration = Duration::from_millis(500);
 
 /// One reader's place in the order, until it is dropped.
@@ -23,7 +23,7 @@ pub(crate) struct End {
 }
 
 impl Turn {
-    /// The turn that comes when the one `before` is over; at once if there is none.
+    /// The turn that follows `before`, or begins at once if that is `None`.
     pub fn behind(before: Option<Arc<End>>) -> Turn {
         Turn { before, end: Arc::default() }
     }
@@ -32,7 +32,7 @@ impl Turn {
         self.end.clone()
     }
 
-    /// Blocks until it comes, or the one before takes too long.
+    /// Blocks until this turn begins, or the previous one has taken too long.
     pub fn wait(&self) {
         self.wait_at_most(PATIENCE);
     }

@@ -33,7 +33,7 @@ use crate::deadline::Deadline;
 pub(crate) use ranges::ChunkRead;
 use streams::{Stream, Streams};
 
-/// A replica that delivers nothing for so long is given up.
+/// The client gives up on a replica that delivers nothing for this long.
 const PROGRESS: Duration = Duration::from_secs(5);
 
 /// Shorter reads ask for slices of frames, because whole frames would multiply the bytes on the network.
@@ -51,7 +51,7 @@ enum Miss {
     Missing(String),
     /// The location or the capability is out of date.
     Outdated(String),
-    /// The node did not answer, or not now.
+    /// The datanode did not answer, or is temporarily unable to serve the read.
     Away(String),
 }
 
@@ -74,9 +74,9 @@ pub(crate) struct Round {
     /// The deadline came before all had answered.
     pub cut_short: bool,
     pub last: String,
-    /// The most that one of them delivered, verified.
+    /// The longest verified prefix that a replica delivered.
     pub front: Bytes,
-    /// Who had what wrong with it.
+    /// The datanodes with a bad replica, each with the reason.
     bad: Vec<(NodeId, String)>,
 }
 
@@ -284,13 +284,13 @@ impl Reader {
             };
             return (replica, outcome);
         }
-        // On the way through a network several at once are quicker.
+        // Over a network, concurrent reads are faster.
         drop(turn);
         let (offset, len) = (extent.chunk_offset, extent.len);
         let sliced = len < WHOLE_FRAMES_MIN;
         let request = match sliced {
             true => DataRequest::ReadRanges(vec![ChunkRanges { chunk, capability, ranges: vec![(offset, len)] }]),
-            // A byte of a chunk is written once: a replica that has it has the right one, at any epoch.
+            // Each byte of a chunk is written once, so a replica that has it has the right value at any epoch.
             false => DataRequest::Read { chunk, epoch: Epoch::FIRST, offset, len, capability },
         };
         let mut stream = match within_progress(self.request(&replica, request, len)).await {
@@ -313,7 +313,7 @@ impl Reader {
     }
 }
 
-/// Receives frames until the range is complete; what there is of it comes with the reason why it is not.
+/// Receives frames until the range is complete. An error comes with the bytes that were received before it.
 async fn receive(
     recv: &mut RecvStream,
     chunk: ChunkId,
@@ -336,14 +336,14 @@ async fn receive(
         flows.store(true, Ordering::Relaxed);
     };
     let frames = frames.freeze();
-    // Every frame in it was verified, and they end where the last one does.
+    // Every frame in the buffer was verified, and the buffer ends at `reached`.
     let skip = reached.map_or(0, |reached| frames.len() - (reached - offset) as usize);
     let range = frames.slice(skip..frames.len().min(skip + len as usize));
     complete.map(|()| range.clone()).map_err(|miss| (range, miss))
 }
 
-/// Receives one frame behind `reached`, or the one with byte `offset`, and verifies it before the next is asked for;
-/// where it ends, or `None` if there is none.
+/// Receives and verifies the frame that starts at `reached`, or the one with byte `offset`. Returns where it ends, or
+/// `None` at the end of the stream.
 async fn receive_frame(
     recv: &mut RecvStream,
     chunk: ChunkId,
@@ -384,7 +384,7 @@ async fn within_progress<T>(work: impl Future<Output = Result<T, RpcError>>) -> 
     tokio::time::timeout(PROGRESS, work).await.unwrap_or(Err(RpcError::Timeout(PROGRESS.as_millis())))
 }
 
-/// Kinds that say "ask the namenode again", not "this replica is bad".
+/// Whether the error means that the location is outdated, and not that the replica is bad.
 fn is_outdated(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::CapabilityExpired | ErrorKind::StaleEpoch | ErrorKind::Forbidden)
 }

@@ -33,39 +33,39 @@ use crate::chunk::busy_poll::Patience;
 use crate::chunk::read_order::Turn;
 use crate::cluster::datanodes::Datanodes;
 
-/// Files held open.
+/// The most chunk files that are open at one time.
 const FILES_MAX: usize = 256;
 
-/// Frame headers of all these files: 40 MiB.
+/// The most frame headers of all these files together: 40 MiB.
 const FRAMES_MAX: usize = 1 << 20;
 
-/// A file that was not read for so long is closed.
+/// A file that was not read for this long is closed.
 const IDLE: Duration = Duration::from_secs(60);
 
-/// A chunk whose file does not reach as far as it has been written since is not asked for again sooner: each answer has
-/// all its frames in it.
+/// The least time between two requests for a chunk that has grown beyond its known frames. Each answer lists all the
+/// frames.
 const REFRESH: Duration = Duration::from_secs(1);
 
-/// Longer reads are for a thread of their own, also if all is in memory: verifying them takes time.
+/// Longer reads go to a separate thread even if the data is in memory, because verifying them takes time.
 const CACHED_READ_MAX: u32 = 128 << 10;
 
-/// For asking a datanode of this machine for a file. Longer than that, and the network is quicker.
+/// The deadline for getting a file from a datanode on this machine. Beyond it, the network is faster.
 const OPEN_DEADLINE: Duration = Duration::from_millis(500);
 
-/// A datanode that owes an answer for so long gets no more questions through this stream.
+/// The client stops using a stream on which the datanode has not answered for this long.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Questions that wait for one datanode.
+/// The most requests that wait for one datanode.
 const ASKS_MAX: usize = 16;
 
-/// How long a datanode that is elsewhere, or whose door is shut, is not asked again.
+/// How long the client skips a datanode that is on another machine, or does not accept local connections.
 const ELSEWHERE: Duration = Duration::from_secs(60);
 const SHUT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(crate) struct Local {
     doors: Mutex<HashMap<NodeId, Arc<Door>>>,
-    /// Also in the hands of the tasks that keep the streams, which must not keep these alive.
+    /// Shared with the tasks that own the streams, which must not keep the whole struct alive.
     files: Arc<Mutex<Files>>,
     patience: Patience,
     /// Bytes read from each datanode's files since the last report to the leader.
@@ -88,18 +88,18 @@ impl Local {
     }
 }
 
-/// The way to one datanode.
+/// The local connection to one datanode.
 #[derive(Default)]
 struct Door {
-    /// To the task that keeps the stream.
+    /// Sends requests to the task that owns the stream.
     asks: tokio::sync::Mutex<Option<mpsc::Sender<Ask>>>,
     shut_until: Mutex<Option<Instant>>,
 }
 
-/// A question for a chunk's file.
+/// A request for a chunk's file.
 struct Ask {
     chunk: ChunkId,
-    /// So far the file has to reach.
+    /// The offset that the file must reach.
     end: u32,
     capability: Capability,
     answer: oneshot::Sender<Option<Arc<ChunkFile>>>,
@@ -130,7 +130,7 @@ struct Held {
 /// What is known of the file of a chunk.
 enum Known {
     Here(Arc<ChunkFile>),
-    /// It is here, too short, and too new to be asked for again.
+    /// The file is open but too short, and too recent to be requested again.
     Short,
     No,
 }
@@ -184,7 +184,7 @@ pub(crate) struct ChunkFile {
     chunk: ChunkId,
     file: File,
     data_start: u64,
-    /// One behind the other from the start of the chunk on.
+    /// Consecutive frames from the start of the chunk.
     frames: Vec<FrameHeader>,
 }
 
@@ -212,9 +212,9 @@ impl ChunkFile {
         self.frames.get(first..behind).filter(|wanted| wanted.last().is_some_and(|last| last.end() >= end))
     }
 
-    /// Exactly these bytes, verified. Blocks for the disk. Who goes through the file has a `turn`, which is over when the
-    /// bytes have come from the disk; he gets them past the page cache. The error says what is wrong with the replica, and
-    /// has the bytes in front of that.
+    /// Reads and verifies exactly these bytes, and blocks for the disk. A sequential reader passes a `turn`, which ends
+    /// when the disk has delivered the bytes; such reads bypass the page cache. The error has the bytes before the
+    /// failure, and says what is wrong with the replica.
     pub fn read(&self, offset: u32, len: u32, turn: Option<Turn>) -> Result<Bytes, (Bytes, String)> {
         let end = offset + len;
         let Some(wanted) = self.frames_in(offset, end) else {
@@ -236,7 +236,8 @@ impl ChunkFile {
         self.verified(wanted, bytes, offset, len)
     }
 
-    /// Straight from the disk, which takes a descriptor of its own. Only root and the datanode's user can be sure to get one.
+    /// Reads directly from the disk, which needs a separate descriptor. Only root and the datanode's user can be sure
+    /// to get one.
     fn read_cold(&self, place: u64, len: usize) -> Option<Bytes> {
         if len < COLD_MIN as usize {
             return None;
@@ -245,12 +246,12 @@ impl ChunkFile {
         cold::read(&own, place, len).ok()?
     }
 
-    /// Whether the datanode has deleted it meanwhile, and cut it off.
+    /// Whether the datanode has deleted and truncated the file meanwhile.
     pub fn is_removed(&self) -> bool {
         fstat(&self.file).is_ok_and(|stat| stat.st_nlink == 0)
     }
 
-    /// As `read`, if none of it has to come from the disk and all of it is right.
+    /// As `read`, but succeeds only if the whole range is in the page cache and intact.
     pub fn read_cached(&self, offset: u32, len: u32) -> Option<Bytes> {
         let wanted = self.frames_in(offset, offset + len)?;
         let (place, total) = self.place_of(wanted);
@@ -260,7 +261,7 @@ impl ChunkFile {
         self.verified(wanted, bytes.into(), offset, len).ok()
     }
 
-    /// Where frames that follow each other lie in the file, and how many bytes they have.
+    /// The position of consecutive frames in the file, and their total length.
     fn place_of(&self, frames: &[FrameHeader]) -> (u64, usize) {
         let (start, end) = (frames[0].offset, frames[frames.len() - 1].end());
         (self.data_start + u64::from(start), (end - start) as usize)
@@ -281,17 +282,17 @@ impl ChunkFile {
     }
 }
 
-/// What is read with this does not stay in the page cache.
+/// The flags that keep a read's data out of the page cache.
 static DONT_CACHE: LazyLock<ReadWriteFlags> = LazyLock::new(|| dont_cache(uname().release().to_bytes()));
 
-/// `RWF_DONTCACHE`, unless it is dangerous: in Linux 6.14, the first that has it, a page could go that had been written to
+/// `RWF_DONTCACHE`, unless it is unsafe. Linux 6.14, which introduced it, could drop a page that had been written to
 /// meanwhile.
 fn dont_cache(release: &[u8]) -> ReadWriteFlags {
     if release.starts_with(b"6.14") { ReadWriteFlags::empty() } else { ReadWriteFlags::from_bits_retain(0x80) }
 }
 
-/// Fills `bytes` with what is at `offset`, for somebody who goes through all of the file. Mostly the mount's cache has it
-/// then, and twice it would only take the room of something else.
+/// Fills `bytes` from `offset` for a sequential reader, without keeping the data in the page cache. The mount's cache
+/// usually has the data afterwards, and a second copy would only displace something else.
 fn read_once(file: &File, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
     let (mut filled, mut flags) = (0, *DONT_CACHE);
     while filled < bytes.len() {
@@ -299,7 +300,7 @@ fn read_once(file: &File, offset: u64, bytes: &mut [u8]) -> io::Result<()> {
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
             Ok(read) => filled += read,
             Err(Errno::INTR) => {}
-            // Older kernels do not know it, and some file systems do not take it.
+            // Older kernels and some file systems reject the flag.
             Err(_) if !flags.is_empty() => flags = ReadWriteFlags::empty(),
             Err(error) => return Err(error.into()),
         }
@@ -318,14 +319,14 @@ fn read_at(file: &File, offset: u64, len: usize) -> io::Result<Vec<u8>> {
             Err(error) => return Err(error.into()),
         }
     }
-    // The allocator may have given room for more.
+    // The allocator may have provided more capacity.
     bytes.truncate(len);
     Ok(bytes)
 }
 
 impl Local {
-    /// The extent's bytes, if they are in this machine's memory and known to be right: nothing is waited for but a quick
-    /// disk, by who has a thread of its own.
+    /// The extent's verified bytes, if they are in this machine's page cache. A caller with its own thread also waits
+    /// briefly for a fast disk.
     pub fn read_cached(&self, location: &ChunkLocation, extent: &Extent) -> Option<Bytes> {
         if extent.len > CACHED_READ_MAX {
             return None;
@@ -395,7 +396,7 @@ impl Local {
         }
     }
 
-    /// Not to be read again: it was replaced, or it has decayed.
+    /// Closes a file that must not be read again, because it was replaced or is damaged.
     pub fn close_file(&self, chunk: ChunkId, node: NodeId) {
         self.files.lock().remove((chunk, node));
     }
@@ -423,7 +424,8 @@ async fn enter(datanodes: &Datanodes, replica: &ReplicaAt) -> Result<Option<Loca
     connection.enter(LocalUse::Files).await.map(Some)
 }
 
-/// Asks a datanode for files, one after the other, until the stream ends, the datanode is revoked or the client is dropped.
+/// Requests files from a datanode one at a time, until the stream ends, the datanode is revoked or the client is
+/// dropped.
 async fn keep(
     files: Arc<Mutex<Files>>,
     node: NodeId,
@@ -440,7 +442,7 @@ async fn keep(
         };
         let Some(Ask { chunk, end, capability, answer }) = ask else { break };
         let key = (chunk, node);
-        // It may have come with a question before this one.
+        // An earlier request may have fetched the file.
         let known = files.lock().get(key, end, Instant::now());
         let file = match known {
             Known::Here(file) => Some(file),
@@ -462,14 +464,14 @@ async fn keep(
                 }
             }
         };
-        // Who asked may not have waited.
+        // The caller may have stopped waiting.
         let _ = answer.send(file);
     }
-    // Before `asked` is dropped: only then does another stream take the place of this one.
+    // Do this before `asked` is dropped, after which another stream can replace this one.
     files.lock().close_of(node);
 }
 
-/// Asks for a chunk's file; `None` if the node does not give it, and says so.
+/// Requests a chunk's file. `None` if the datanode refuses it.
 async fn open(
     stream: &mut LocalStream,
     chunk: ChunkId,
@@ -487,7 +489,7 @@ async fn open(
         return Err(RpcError::Malformed(format!("the chunk has too many frames: {}", found.frames)));
     }
     let file = File::from(stream.recv_file().await?);
-    // The kernel then reads twice as far ahead. A hint, which only some file systems do not take.
+    // This makes the kernel read twice as far ahead. It is only a hint, which some file systems reject.
     _ = fadvise(&file, 0, None, Advice::Sequential);
     let mut bytes = vec![0; found.frames as usize * FRAME_HEADER_LEN];
     stream.read_exact(&mut bytes).await?;

@@ -32,7 +32,7 @@ pub(super) const WINDOW: usize = 16 << 20;
 /// Every piece takes at least this much of the window, which thereby also bounds the queues of the lanes.
 pub(super) const PIECE_COST_MIN: usize = 4 << 10;
 
-/// Disks that take longer to sync are helped by the others.
+/// If the chosen replicas take longer than this to sync, the client asks the others too.
 const SYNC_PATIENCE: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -52,9 +52,9 @@ pub(crate) struct ChunkWriter {
     window: Arc<Semaphore>,
     small_syncs: Arc<SmallSyncs>,
     lanes: Vec<LaneHandle>,
-    /// Cancelled when the chunk ends by a failure: lanes stop where they are.
+    /// Cancelled when a failure ends the chunk, which stops the lanes at once.
     stop: CancellationToken,
-    /// Something was synced, or the chunk ended.
+    /// Notified when data is synced or the chunk ends.
     progress: Notify,
 }
 
@@ -63,9 +63,10 @@ struct State {
     owners: HashMap<PieceId, Placed>,
     /// Bytes that the namenode has committed.
     committed: u32,
-    /// Acknowledged pieces whose owners have not heard of it yet: not the time to seal.
+    /// The number of acknowledged pieces whose owners have not been notified. The chunk must not be sealed while there
+    /// are any.
     untold: usize,
-    /// A commit waits for lanes that trail.
+    /// A commit waits for lagging lanes.
     commit_waits: bool,
     /// A task of `sync_for_commit` is running.
     syncs_for_commit: bool,
@@ -144,13 +145,14 @@ impl ChunkWriter {
         self.location.chunk
     }
 
-    /// Queues a piece behind those before it. Waits while the window is full. Gives the piece back if the chunk does
-    /// not take it: it is full, closed or has failed.
+    /// Queues a piece after the earlier ones. Waits while the window is full. Returns the piece if the chunk is full,
+    /// is closed or has failed.
     pub async fn append(&self, piece: Piece) -> Result<(), Piece> {
         self.place(piece).await.map(drop)
     }
 
-    /// As `append`, of a journal's note and its bytes, which are then to be promised. `None` if the chunk does not take them.
+    /// As `append`, for a journal record and its data, which the caller then passes to `promise`. `None` if the chunk
+    /// does not accept them.
     pub async fn append_note(self: &Arc<Self>, bytes: Vec<Bytes>) -> Option<Stored> {
         self.state.lock().untold += 1;
         let mut stored = Stored { writer: self.clone(), at: 0 };
@@ -163,7 +165,7 @@ impl ChunkWriter {
         let run_len = |run: &Vec<Bytes>| run.iter().map(Bytes::len).sum::<usize>();
         let len: usize = piece.runs.iter().map(run_len).sum();
         let cost = len.clamp(PIECE_COST_MIN, WINDOW) as u32;
-        // Closed when the chunk takes no more.
+        // The semaphore is closed when the chunk accepts no more pieces.
         let Ok(permit) = self.window.clone().acquire_many_owned(cost).await else {
             return Err(piece);
         };
@@ -190,16 +192,16 @@ impl ChunkWriter {
         Ok(at)
     }
 
-    /// Takes no more pieces; what is placed is finished and synced, then the chunk is sealed.
+    /// Stops accepting pieces. The placed pieces are finished and synced, and then the chunk is sealed.
     pub async fn close(&self) {
-        // After any task that is placing a piece, so that its frames go before the end.
+        // Wait for any task that is placing a piece, so that its frames precede the end of the stream.
         let _order = self.order.lock().await;
         if self.state.lock().append.close() {
             self.finish_lanes();
         }
     }
 
-    /// The caller has closed the chunk and holds `order`. Lanes that have failed do not hear it.
+    /// The caller has closed the chunk and holds `order`. Failed lanes do not receive the message.
     fn finish_lanes(&self) {
         self.window.close();
         for lane in &self.lanes {
@@ -213,8 +215,8 @@ impl ChunkWriter {
         self.stop.cancel();
     }
 
-    /// Waits until enough replicas have synced everything up to `end`. `false` if that cannot be told any
-    /// more, because the chunk failed.
+    /// Waits until enough replicas have synced everything up to `end`. Returns `false` if the chunk has failed, so that
+    /// the outcome is unknown.
     pub async fn sync(&self, end: u32) -> bool {
         self.sync_until(end, |append| append.is_synced(end)).await
     }
@@ -237,17 +239,19 @@ impl ChunkWriter {
         true
     }
 
-    /// As `sync`, until a note that ends at `end` can be promised.
+    /// As `sync`, until a record that ends at `end` can count as journaled.
     pub async fn sync_note(&self, end: u32) -> bool {
         self.sync_until(end, |append| append.can_promise(end)).await
     }
 
-    /// From here on every commit of the chunk names that note. `false` if a node that had synced it has failed since.
+    /// Makes every later commit of the chunk include that record. Returns `false` if a datanode that had synced it has
+    /// failed since.
     pub fn promise(&self, end: u32) -> bool {
         self.state.lock().append.promise(end)
     }
 
-    /// Whether a commit has to wait, as a lane lacks what was promised. It is sent then, and the committer hears of any progress.
+    /// Whether a commit must wait because a lane lacks journaled data. If so, the lanes send that data at once, and any
+    /// progress wakes the committer.
     pub fn holds_up_commit(&self) -> bool {
         let mut state = self.state.lock();
         state.commit_waits = state.append.trails();
@@ -299,7 +303,7 @@ impl ChunkWriter {
         self.state.lock().append.strands_bytes()
     }
 
-    /// Nothing under way, nothing placed for `age`, and open.
+    /// Whether the chunk is open, has no piece in flight, and has received none for `age`.
     pub fn is_idle_since(&self, age: Duration) -> bool {
         let state = self.state.lock();
         state.append.is_idle() && !state.append.is_closing() && state.last_used.elapsed() >= age
@@ -311,22 +315,22 @@ impl ChunkWriter {
         state.append.is_closing() || state.append.end().is_some()
     }
 
-    /// Too few replicas are left for what is not committed.
+    /// Whether too few replicas are left for the uncommitted data.
     pub fn is_lost(&self) -> bool {
         self.state.lock().append.end().is_some_and(|end| end.lost)
     }
 
-    /// Whether the chunk has ended and every owner has heard what became of its piece.
+    /// Whether the chunk has ended, and the owner of every piece has been notified of its outcome.
     pub fn is_settled(&self) -> bool {
         let state = self.state.lock();
         state.append.end().is_some() && state.untold == 0
     }
 
-    /// What a commit says about this chunk. With `used` it makes extents of it part of files; `seal` is
-    /// for a chunk that has ended.
+    /// This chunk's part of a commit. `used` says that the commit adds extents of it to files, and `seal` is for a
+    /// chunk that has ended.
     pub fn chunk_commit(&self, used: bool, seal: bool) -> ChunkCommit {
         let state = self.state.lock();
-        // A lost chunk is sealed where it was committed last: then all its replicas had everything.
+        // A lost chunk is sealed at its last committed length, up to which all its replicas had the data.
         let lost = state.append.end().is_some_and(|end| end.lost);
         let (len, replicas) = state.append.committable();
         let len = if lost && !used { state.committed } else { len.min(state.append.durable()).max(state.committed) };
@@ -343,7 +347,7 @@ impl ChunkWriter {
         state.committed = state.committed.max(len);
     }
 
-    /// The namenode no longer lets this client write here: as if too few replicas were left.
+    /// Ends a chunk to which the namenode no longer lets this client write, as if too few replicas were left.
     pub fn abandon(self: &Arc<Self>, reason: &str) {
         let settled = self.state.lock().append.abandon();
         if settled.ended {
@@ -393,7 +397,8 @@ impl ChunkWriter {
             let append = &self.state.lock().append;
             let ended_well =
                 append.is_closing() && settled.failed.is_empty() && append.end().is_some_and(|end| !end.lost);
-            // Those lanes end by themselves, and so do those that trail: theirs may be the last copy of a promise.
+            // After a clean end, the lanes stop by themselves. So do lagging lanes, which may hold the last copy of
+            // journaled data.
             if !ended_well && !append.trails() {
                 self.stop.cancel();
             }
@@ -405,7 +410,7 @@ impl ChunkWriter {
                     listener.acked(self, placed.at);
                     self.state.lock().untold -= 1;
                 }
-                // Comes back and is dropped if the receiver gave up waiting.
+                // If the receiver has stopped waiting, the value comes back and is dropped.
                 Owner::Direct(reply) => drop(reply.send(Stored { writer: self.clone(), at: placed.at })),
                 Owner::Note => self.state.lock().untold -= 1,
             }

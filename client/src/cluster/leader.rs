@@ -36,27 +36,28 @@ use crate::config::{ClusterConfig, NodeAddr, group_of};
 use crate::deadline::Deadline;
 use crate::error::Error;
 
-/// One attempt at one namenode, which may be slow and alive.
+/// The deadline of one attempt at one namenode, which may be alive but slow.
 pub(crate) const ATTEMPT: Duration = Duration::from_secs(3);
 
-/// A leader that has not answered for so long may be dead: the others are asked as well, each for at most
-/// `LOOK`, and again after `LOOK_PAUSE` while they know no other leader.
+/// A leader that has not answered for this long may be dead. The client then also asks the other namenodes, each for at
+/// most `LOOK`, and repeats that after `LOOK_PAUSE` while they know no other leader.
 const QUIET: Duration = Duration::from_millis(400);
 const LOOK: Duration = Duration::from_millis(400);
 const LOOK_PAUSE: Duration = Duration::from_millis(150);
 
-/// Pauses between rounds over the group; each is drawn between half of it and all of it.
+/// The pause between rounds over the group. The actual pause is random, between half of the current value and all of
+/// it.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// How long a namenode that did not answer is passed over although others still call it the leader:
-/// followers believe in a dead leader until the election.
+/// How long the client skips a namenode that did not answer, although others still call it the leader. Followers name a
+/// dead leader until the election.
 const SUSPICION: Duration = Duration::from_secs(3);
 
 pub(crate) struct Group {
     pool: Pool,
-    /// Those of the configuration, and whoever else the namenodes say belongs to the group. Only ever grows, so that
-    /// an index means the same namenode for as long as this lives.
+    /// The configured namenodes, and the further members that they report. The list only grows, so an index always
+    /// means the same namenode.
     namenodes: RwLock<Members>,
     /// Index of the one that answered last.
     leader: watch::Sender<usize>,
@@ -77,9 +78,9 @@ struct Namenode {
     /// The remembered address at the start, and the first address after silence at another. Either may be the current
     /// one, so the client dials both until one answers.
     alternative: RwLock<Option<SocketAddr>>,
-    /// It was removed from the group: asked only when nobody else is left to ask.
+    /// The namenode was removed from the group, and is asked only as a last resort.
     gone: AtomicBool,
-    /// Since when it has not answered; cleared by an answer.
+    /// When the namenode stopped answering. An answer clears this.
     silent: Mutex<Option<Instant>>,
     contact: Mutex<Contact>,
     /// Each scan that is running there holds a clone.
@@ -165,7 +166,7 @@ impl Members {
 /// A call that was served.
 pub(crate) struct Answered<A = MetaReply> {
     pub reply: A,
-    /// An earlier attempt went out whose fate is not known.
+    /// The outcome of an earlier attempt is unknown.
     pub repeated: bool,
 }
 
@@ -173,7 +174,7 @@ pub(crate) struct Answered<A = MetaReply> {
 #[derive(Debug)]
 pub(crate) struct CallError {
     pub error: Error,
-    /// An attempt went out whose fate is not known: the request may have been carried out.
+    /// The outcome of an attempt is unknown, so the request may have been applied.
     pub unknown: bool,
 }
 
@@ -236,7 +237,7 @@ impl Group {
         self.at(index).gone.load(Ordering::Relaxed)
     }
 
-    /// Asks one namenode who belongs to the group, and takes that in.
+    /// Asks one namenode for the members of the group, and updates the list.
     pub async fn learn_from(&self, index: usize) {
         self.learn_within(index, LOOK).await;
     }
@@ -260,7 +261,7 @@ impl Group {
         }
     }
 
-    /// Asks the leader, whoever it is, until the deadline. `attempt` bounds each try.
+    /// Sends a request to the current leader, and retries until the deadline. `attempt` bounds each try.
     pub async fn call<C: Call>(
         &self,
         request: &C,
@@ -271,9 +272,9 @@ impl Group {
         dfs_rpc::unpack::<C>(answered.reply).map_err(|error| CallError { error: error.into(), unknown: false })
     }
 
-    /// As `call`, and says whether the request may have been carried out by an earlier attempt. Its future is large,
-    /// and better in a box: otherwise it is a part of every operation that may come to ask, of those too that are
-    /// answered here. What it seldom needs is in boxes of its own, as it is copied for each request.
+    /// As `call`, and reports whether an earlier attempt may have been applied. The future is large, so it is boxed: it
+    /// would otherwise be part of every operation that might send a request, even those that are answered locally. Its
+    /// rarely used parts have their own boxes, because it is copied for each request.
     #[inline(never)]
     pub fn call_noting<'a, W: DeserializeOwned + Send + Sync + 'static>(
         &'a self,
@@ -306,7 +307,7 @@ impl Group {
                     biased;
                     answer = self.exchange_noting(at, request, within) => Found::Answer(at, answer),
                     found = self.look_round(at, request, deadline) => {
-                        // The attempt that is given up may yet be carried out.
+                        // The abandoned attempt may still be applied.
                         unknown = true;
                         found
                     }
@@ -357,8 +358,8 @@ impl Group {
         })
     }
 
-    /// Returns when somebody other than the namenode at `at`, which is being asked, serves the request or
-    /// is known to lead. Waits for ever if that does not happen: the attempt has its own deadline.
+    /// Returns when a namenode other than the one at `at`, which is being asked, serves the request or is known to
+    /// lead. Otherwise it waits for ever, because the attempt has its own deadline.
     async fn look_round<W: DeserializeOwned + Send + Sync + 'static>(
         &self,
         at: usize,
@@ -377,7 +378,7 @@ impl Group {
         request: &MetaRequest,
         deadline: Deadline,
     ) -> Found<W> {
-        // Who waits for a lock hears nothing for a while, and that is no sign of anything.
+        // A request that waits for a lock normally gets no reply for a while.
         let awaited = match request {
             MetaRequest::AwaitLock { wait_ms, .. } => Duration::from_millis(*wait_ms),
             _ => Duration::ZERO,
@@ -387,7 +388,7 @@ impl Group {
         loop {
             let count = self.len();
             for index in (1..count).map(|step| (at + step) % count).filter(|index| !self.is_gone(*index)) {
-                // Its silence would say little in so short a time, and is not remembered.
+                // So short a silence means little, and is not recorded.
                 let answer = self.exchange(index, request, deadline.cap(LOOK)).await;
                 if let Err(error) = &answer {
                     match Turn::after(error, |id| self.index_of(id)) {
@@ -402,7 +403,7 @@ impl Group {
                             continue;
                         }
                         Some(Turn::Leader(_) | Turn::Elsewhere) => continue,
-                        // It leads or is about to, or the request cannot be served.
+                        // That namenode leads or is about to, or the error is final.
                         Some(Turn::Later) | None => {}
                     }
                 }
@@ -412,14 +413,14 @@ impl Group {
         }
     }
 
-    /// A connection to whoever led when it was asked last, and its index.
+    /// A connection to the last known leader, and its index.
     pub async fn leader_connection(&self) -> Result<(usize, Connection), RpcError> {
         let leader = *self.leader.borrow();
         let dialled = tokio::time::timeout(ATTEMPT, self.connect(leader)).await;
         Ok((leader, dialled.unwrap_or(Err(RpcError::Timeout(ATTEMPT.as_millis())))?))
     }
 
-    /// Returns when another call has been served by somebody else than the namenode at `at`.
+    /// Returns when a namenode other than the one at `at` has served another call.
     pub async fn other_leader(&self, at: usize) -> usize {
         let mut leader = self.leader.subscribe();
         loop {
@@ -474,7 +475,7 @@ impl Group {
         answer
     }
 
-    /// The release that a namenode runs. After a request, the connection that tells it is open already.
+    /// The release that a namenode runs. The connection reports it, and is already open after a request.
     pub async fn release_of(&self, index: usize, within: Duration) -> Result<Release, RpcError> {
         let target = self.at(index).target();
         let connection = tokio::time::timeout(within, self.pool.get(&target)).await;
@@ -534,9 +535,9 @@ impl Group {
         Ok(connection)
     }
 
-    /// Remembers that a namenode did not answer. A connection to a process that is gone would go on
-    /// swallowing requests, so the next one dials again. While a scan is running, the connection stays open, because a busy
-    /// namenode would otherwise have to start the scan again. Its idle timeout ends it if the namenode has died.
+    /// Records that a namenode did not answer. A connection to a dead process would keep swallowing requests, so the
+    /// next request dials again. While a scan is running, the connection stays open, because a busy namenode would
+    /// otherwise have to start the scan again. Its idle timeout ends it if the namenode has died.
     fn silent(&self, index: usize, sent: Instant) {
         let namenode = self.at(index);
         if Arc::strong_count(&namenode.scans) == 1 && namenode.contact.lock().note_failure(sent, Instant::now()) {
@@ -558,7 +559,7 @@ impl Group {
 enum Found<A> {
     /// This namenode answered, or did not in time.
     Answer(usize, Result<A, RpcError>),
-    /// This one leads, rather than the one that was asked.
+    /// This namenode leads, and not the one that was asked.
     Leader(usize),
     /// The one that was asked leads, at another address.
     Moved,
@@ -612,14 +613,14 @@ fn gave_up(node: &str, last: RpcError, reason: Option<Reason>) -> Error {
         )
 }
 
-/// What an unsuccessful attempt says about where to go.
+/// Where to send the request after an unsuccessful attempt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Turn {
-    /// It names the leader.
+    /// The namenode named the leader.
     Leader(usize),
-    /// It does not lead, or did not answer.
+    /// The namenode does not lead, or did not answer.
     Elsewhere,
-    /// It leads, or will, but not now.
+    /// The namenode leads or will lead, but cannot serve the request now.
     Later,
 }
 
@@ -638,11 +639,11 @@ impl Turn {
     }
 }
 
-/// Where one call has been and goes next. Pure.
+/// Chooses the namenode for each attempt of one call. Does no I/O.
 struct Route {
     count: usize,
     at: usize,
-    /// Attempts since the last pause: a full round without one would spin.
+    /// The number of attempts since the last pause. Full rounds without a pause would be a busy loop.
     since_pause: usize,
     pause: Duration,
 }
@@ -660,13 +661,13 @@ impl Route {
         self.at = index;
     }
 
-    /// Moves on; returns how long to wait first.
+    /// Chooses the next namenode, and returns how long to wait first.
     fn turn(&mut self, turn: Turn, silent: impl Fn(usize) -> bool) -> Duration {
         self.since_pause += 1;
         let mut wait = self.since_pause >= self.count;
         match turn {
             Turn::Leader(index) if index != self.at && !silent(index) => self.at = index,
-            // Its supposed leader is not answering: an election is on.
+            // The named leader is not answering, so an election is in progress.
             Turn::Leader(_) => {
                 self.at = self.next(&silent);
                 wait = true;
@@ -683,7 +684,7 @@ impl Route {
         pause
     }
 
-    /// The next in the ring that is not silent; simply the next if all are.
+    /// The next namenode in the ring that is not silent, or simply the next if all are silent.
     fn next(&self, silent: impl Fn(usize) -> bool) -> usize {
         let ring = (1..=self.count).map(|step| (self.at + step) % self.count);
         ring.clone().find(|&index| !silent(index)).unwrap_or((self.at + 1) % self.count)
@@ -780,7 +781,7 @@ mod tests {
         members.learn(&status(&[(1, 1), (3, 9)]));
         let seen: Vec<_> = members.0.iter().map(|known| (known.node.0, known.gone.load(Ordering::Relaxed))).collect();
         assert_eq!(seen, [(1, false), (2, true), (3, false)]);
-        // A namenode that follows nobody may know less.
+        // A namenode without a leader may have outdated information.
         members.learn(&GroupStatus { leader: None, ..status(&[(7, 7)]) });
         assert_eq!(members.0.len(), 3);
         members.learn(&status(&[(2, 22)]));

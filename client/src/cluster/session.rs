@@ -19,7 +19,7 @@ use crate::cluster::leader::{ATTEMPT, Group};
 use crate::deadline::Deadline;
 use crate::error::{Error, Result, unexpected_answer};
 
-/// Bytes of a description that the namenode takes.
+/// The longest description that the namenode accepts, in bytes.
 const DESCRIPTION_MAX: usize = 255;
 
 /// More requests than a process makes between saving its session and its end.
@@ -39,8 +39,8 @@ pub(crate) struct Session {
     /// Cancelled when the client learns that the session has expired.
     pub expired: CancellationToken,
     numbers: Mutex<Numbers>,
-    /// When the last request was sent that certainly renewed the lease: it lasts for so long from there, by
-    /// the leader's clock as well, which goes on while this machine is suspended.
+    /// When the client sent the last request that certainly renewed the lease. The lease runs from then by the leader's
+    /// clock too, which continues while this machine is suspended.
     renewed: Mutex<Moment>,
     /// The cluster has had a quota or a policy.
     governed: AtomicBool,
@@ -51,7 +51,7 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    /// `asked`: when the session was asked for.
+    /// `asked` is when the client requested the session.
     pub fn new(grant: SessionGrant, asked: Moment) -> Session {
         Session {
             grant,
@@ -84,7 +84,8 @@ impl Session {
         self.min_copies.load(Ordering::Relaxed)
     }
 
-    /// One that is to be closed without its pending changes. Its numbers are beyond all that were used.
+    /// Another process's session, to be closed without its pending changes. Its request numbers exceed all that were
+    /// used.
     pub fn of_another(session: SessionId) -> Session {
         let grant = SessionGrant { session, lease_ms: 0, min_copies: 0, default_replication: 0 };
         let numbers = Numbers { last: dfs_proto::msg::mounts::ABANDONING_NUMBER, outstanding: BTreeSet::new() };
@@ -109,7 +110,7 @@ impl Session {
         self.numbers.lock().outstanding.is_empty()
     }
 
-    /// Whether the lease cannot have run out yet, whatever the leader has heard since.
+    /// Whether the lease is certainly still valid, even if no later renewal has reached the leader.
     pub fn lease_lasts(&self) -> bool {
         !self.lease_left().is_zero()
     }
@@ -144,7 +145,7 @@ impl Ticket {
         RequestId { session: self.session.id(), number: self.number }
     }
 
-    /// Below this number every mutation of the session is over.
+    /// Every mutation of the session below this number has ended.
     pub fn acked_below(&self) -> u64 {
         self.session.numbers.lock().lowest_outstanding()
     }
@@ -178,11 +179,11 @@ impl Numbers {
     }
 }
 
-/// What a leader says to a renewal.
+/// The leader's answer to a renewal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Renewed {
     Done,
-    /// It is new and wants to know what is open.
+    /// The leader is new, and asks for the list of open files.
     Announce,
 }
 
@@ -212,7 +213,7 @@ impl Sessions {
         self.current.lock().clone()
     }
 
-    /// The session, opened if there is none. `true` with a session that this call has opened.
+    /// Returns the session, and opens one if there is none. The flag is `true` if this call has opened it.
     pub async fn ensure(&self, deadline: Deadline) -> Result<(Arc<Session>, bool)> {
         if let Some(session) = self.current() {
             return Ok((session, false));
@@ -250,7 +251,7 @@ impl Sessions {
         self.current.lock().take()
     }
 
-    /// Forgets the session. `false` if somebody else already did.
+    /// Forgets the session. Returns `false` if another task has already done so.
     pub fn forget(&self, session: SessionId) -> bool {
         let Some(current) = self.current.lock().take_if(|current| current.id() == session) else { return false };
         warn!(%session, "session expired");
@@ -271,7 +272,7 @@ impl Sessions {
         value.is_some_and(|value| session.min_copies.swap(value, Ordering::Relaxed) < value)
     }
 
-    /// Renews the lease once. An error only if the session is over.
+    /// Renews the lease once. Fails only if the session has ended.
     pub async fn renew(&self, session: &Session) -> Result<Renewed> {
         let lease = Duration::from_millis(session.grant.lease_ms);
         let request = MetaRequest::Renew { session: session.id() };
@@ -296,7 +297,7 @@ impl Sessions {
     }
 }
 
-/// What an open file with unsaved bytes hears when its session is gone.
+/// The error for an open file whose unstored data was lost with its session.
 pub(crate) fn session_lost() -> Error {
     Error::new(ErrorKind::SessionExpired, "written data was lost because the session expired before it was stored")
 }

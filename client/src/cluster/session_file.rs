@@ -22,14 +22,15 @@ use crate::recorder::{Fact, Recorded, Recorder};
 
 pub(crate) struct SessionFiles {
     folder: Option<PathBuf>,
-    /// What the names begin with: the namenodes let nobody close a session that another certificate has opened.
+    /// The prefix of the file names. It identifies the certificate, because only the certificate that opened a session
+    /// may close it.
     whose: String,
     own: Mutex<Option<SessionFile>>,
     pub recorder: Recorder,
     last: Mutex<Option<(SessionId, Option<Recorded>)>>,
 }
 
-/// Locked by this process. The file goes with this.
+/// A session file that this process has locked. Dropping this value removes the file.
 pub(crate) struct SessionFile {
     pub session: SessionId,
     path: PathBuf,
@@ -47,7 +48,7 @@ impl SessionFiles {
         }
     }
 
-    /// This process has that session now, and no other.
+    /// Records that this is now the only session of this process.
     pub fn keep(&self, session: SessionId) {
         self.record(session);
         let Some(folder) = &self.folder else { return };
@@ -79,7 +80,7 @@ impl SessionFiles {
         Some(SessionFile { session, path, _locked: file })
     }
 
-    /// It has none any more.
+    /// Records that this process has no session.
     pub fn clear(&self) {
         *self.own.lock() = None;
     }
@@ -101,7 +102,7 @@ impl SessionFiles {
             .ok()
             .filter(|id| is_wanted(SessionId(*id)))?;
         let file = File::open(path).ok()?;
-        // Fails as long as its process lives.
+        // This fails while the file's process lives.
         file.try_lock().ok()?;
         // The file is empty if version 0.4.0 made it, or if the disk was full.
         let recorded = io::read_to_string((&file).take(ORIGIN_MAX)).ok()?;
@@ -121,7 +122,7 @@ fn origin(file: &File) -> io::Result<String> {
 }
 
 impl SessionFile {
-    /// It has its name only when it is locked: without, it would be taken for one that was left.
+    /// Creates the file. It gets its name only after it is locked, or another client would take it for abandoned.
     fn make(folder: &Path, whose: &str, session: SessionId) -> io::Result<SessionFile> {
         let flags = OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::open(folder, flags, Mode::RUSR | Mode::WUSR)?);
@@ -136,7 +137,7 @@ impl SessionFile {
 
 impl Drop for SessionFile {
     fn drop(&mut self) {
-        // If it stays, somebody closes a session that is closed: no harm.
+        // If the file stays, a later client closes an already closed session, which is harmless.
         let _ = fs::remove_file(&self.path);
     }
 }
@@ -183,7 +184,7 @@ mod tests {
         first.keep(SessionId(5));
         first.keep(SessionId(6));
         assert!(left(&second).is_empty());
-        // As when the process is killed: the lock goes, and the file stays.
+        // Simulate a killed process: the lock is released, and the file stays.
         let killed = first.own.lock().take().unwrap();
         killed._locked.unlock().unwrap();
         assert!(left(&other).is_empty(), "another certificate may not close it");

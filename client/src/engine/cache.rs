@@ -36,18 +36,18 @@ pub(crate) use memory::Asked;
 use memory::{Concerned, Memory};
 use xattrs::Fact;
 
-/// Pause before the stream is opened again.
+/// The pause before the client reopens the stream.
 const PAUSE: Duration = Duration::from_millis(200);
 
 pub(crate) struct Watch {
     memory: Mutex<Memory>,
-    /// The stream on which the session hears of changes, if there is one.
+    /// The stream on which the session receives invalidations, if there is one.
     life: Mutex<Option<Life>>,
-    /// Somebody would like to remember something.
+    /// Notified when a task needs the stream.
     wanted: Notify,
-    /// The session of the stream is over.
+    /// Notified when the stream's session has ended.
     broken: Notify,
-    /// What the kernel believes of it.
+    /// What the kernel caches of this data.
     pub lent: Arc<Lent>,
     /// Whole paths are resolved from the cache.
     paths: AtomicBool,
@@ -80,7 +80,7 @@ impl Watch {
         self.paths.load(Ordering::SeqCst)
     }
 
-    /// The files of a directory that are remembered; none of one with more than `max` names.
+    /// The cached regular files of a directory. Empty if the directory has more than `max` cached names.
     pub fn known_files(&self, directory: InodeId, max: usize) -> Vec<InodeId> {
         self.memory.lock().files_in(directory, max)
     }
@@ -96,13 +96,12 @@ impl Watch {
         Some(known)
     }
 
-    /// Whether an inode is remembered as a regular file.
+    /// Whether the inode is cached as a regular file.
     pub fn knows_file(&self, inode: InodeId) -> bool {
         self.memory.lock().attr(inode, Moment::now()).is_some_and(|attr| attr.kind == FileKind::File)
     }
 
-    /// Does `work` while what this client believes of an inode are these attributes, with the moment until which it
-    /// does.
+    /// Runs `work` while these are the inode's cached attributes, and passes it the time at which they expire.
     pub fn while_believed<T>(&self, attr: &Attr, now: Moment, work: impl FnOnce(Moment) -> T) -> Option<T> {
         let memory = self.memory.lock();
         memory.believed_until(attr, now).map(work)
@@ -130,17 +129,17 @@ impl Watch {
         reads.iter().for_each(|read| memory.note_read(read));
     }
 
-    /// As of now; see `may_learn`.
+    /// The cache's current generation, for `may_learn`.
     pub fn asked(&self) -> Asked {
         self.memory.lock().ask(Moment::now())
     }
 
-    /// Whether nothing about the inode was forgotten since then.
+    /// Whether the inode has not been invalidated since `asked`.
     pub fn may_learn(&self, asked: Asked, inode: InodeId) -> bool {
         self.memory.lock().may_learn(asked, &[inode])
     }
 
-    /// As `while_believed`, that a name leads to this inode.
+    /// As `while_believed`, while a cached name refers to this inode.
     pub fn while_named<T>(
         &self,
         (parent, name): (InodeId, &Name),
@@ -166,7 +165,8 @@ impl Watch {
         (memory.target(parent, name, now) == Some(Some(inode))).then(|| work(memory.valid_until()))
     }
 
-    /// An own change is about to be sent. What it names is not answered from memory until the result is dropped.
+    /// Call before this client sends a change. The cache does not answer for the change's inodes and names until the
+    /// result is dropped.
     pub fn changing(&self, op: &Op) -> Changing<'_> {
         let effects = Effects::of(op);
         let mut concerned = Concerned { inodes: effects.inode.into_iter().collect(), names: effects.owned_entries() };
@@ -179,50 +179,52 @@ impl Watch {
         }
         let mut memory = self.memory.lock();
         memory.change_begins(&mut concerned);
-        // Before the life is looked at: see `Watch::over`.
+        // This must precede reading the stream's number: see `Watch::over`.
         let asked = memory.ask(Moment::now());
         let removes = effects.may_remove;
         Changing { watch: self, concerned, asked, removes, moves_from: moves_from(op), in_doubt: None }
     }
 
-    /// An own change has been done, and has touched these inodes, in directories only the names that it names.
+    /// Handles this client's completed change, which touched these inodes. In directories, it changed only the names
+    /// that the operation lists.
     pub fn changed(&self, inodes: &[InodeId], change: &Changing<'_>, reply: &OpReply) {
         let files = if let OpReply::Committed { files } = reply { &files[..] } else { &[] };
         self.memory.lock().committed(change.asked, files, |memory| memory.forget_own(inodes, &change.concerned.names));
     }
 
-    /// As `changed`, and ends the change. The namenode said what the names lead to now; that may be believed for
-    /// `valid` from the sending of the request on.
+    /// As `changed`, and ends the change. `told` says what the names refer to now, which the client may cache for
+    /// `valid` from when it sent the request.
     pub fn told(&self, inodes: &[InodeId], mut change: Changing<'_>, told: &[Told], valid: Duration) {
         let concerned = std::mem::take(&mut change.concerned);
         self.memory.lock().change_told(&concerned, inodes, change.asked, told, change.asked.at() + valid);
     }
 
-    /// An own change may have been done, or its answer may not have said everything.
+    /// Handles a change by this client that may have been applied, or whose reply may be incomplete.
     pub fn anything_may_have_changed(&self) {
         self.memory.lock().clear();
         self.take_all_back();
     }
 
-    /// What a change names is not known any more once everything is forgotten: so nothing stays lent.
+    /// Invalidates the kernel's whole cache. Once the client's cache is empty, it cannot tell which inodes a change
+    /// concerns.
     fn take_all_back(&self) {
         let lent = self.lent.clone();
         tokio::spawn(async move { lent.take_all_back().await });
     }
 
-    /// What the namenode says of the inode is not the latest any more.
+    /// Drops the cached state of an inode, which is outdated.
     pub fn forget(&self, inode: InodeId) {
         self.memory.lock().forget(&[inode]);
     }
 
-    /// The session has ended, and nobody tells it anything any more.
+    /// Handles the end of the session, after which the client receives no invalidations.
     pub fn session_over(&self) {
         self.over();
         self.broken.notify_one();
     }
 
-    /// In this order: whoever has read the number of this life has sent its question before the clear,
-    /// after which the answer is not learned.
+    /// Ends the stream and then clears the cache. The order matters: a task that has read this stream's number began
+    /// its request before the clear, so its answer is not cached.
     fn over(&self) {
         *self.life.lock() = None;
         self.memory.lock().clear();
@@ -261,7 +263,7 @@ impl Watch {
     }
 }
 
-/// An own change that is under way.
+/// A change by this client that is in flight.
 pub(crate) struct Changing<'a> {
     watch: &'a Watch,
     concerned: Concerned,
@@ -273,22 +275,22 @@ pub(crate) struct Changing<'a> {
 }
 
 impl Changing<'_> {
-    /// What it is about to touch, as far as that is known.
+    /// The inodes that the change is known to touch.
     pub fn inodes(&self) -> &[InodeId] {
         &self.concerned.inodes
     }
 
-    /// Whether a name comes or goes.
+    /// Whether the change adds or removes a name.
     pub fn names_any(&self) -> bool {
         !self.concerned.names.is_empty()
     }
 
-    /// The names that may lead elsewhere after it. What it makes was not there before.
+    /// The existing names that the change may remove or redirect. Newly created names are not among them.
     pub fn removed(&self) -> &[(InodeId, Name)] {
         if self.removes { &self.concerned.names } else { &[] }
     }
 
-    /// Directories of which a name comes to another one.
+    /// The directories from which the change moves a name to another directory.
     pub fn moves_from(&self) -> &[InodeId] {
         &self.moves_from
     }
@@ -317,7 +319,7 @@ fn moves_from(op: &Op) -> Vec<InodeId> {
 }
 
 impl Client {
-    /// What a name leads to, as this client's applications see it.
+    /// Looks up a name, as this client's applications see it.
     pub fn lookup<'a>(
         self: &'a Arc<Self>,
         caller: &'a Caller,
@@ -327,7 +329,7 @@ impl Client {
         Box::pin(async move {
             let query = Query::Lookup { parent, name: name.clone() };
             let attr = match self.answer_privately(caller, &query).await? {
-                // With all that was changed here but for bytes.
+                // The answer includes all local changes except buffered writes.
                 Some(answer) => self.files.merge(attr_in(Ok(answer))?),
                 None => self.merged(self.look_up(caller, parent, name, query).await?),
             };
@@ -383,7 +385,7 @@ impl Client {
             Ok(Answer::Page(page)) => {
                 (page.entries.len(), page.entries.last().filter(|_| !page.end).map(|entry| entry.cookie))
             }
-            // Also if this caller may search it and not list it.
+            // This includes a caller that may search the directory but not list it.
             _ => (0, None),
         };
         self.watch.memory.lock().ahead.listed(directory, entries, next);
@@ -462,7 +464,7 @@ impl Client {
         Ok(names)
     }
 
-    /// Asks, and remembers the answer where that is allowed.
+    /// Sends a query, and caches the answer if the leader allows that.
     pub fn watched<'a>(self: &'a Arc<Self>, caller: &'a Caller, query: Query) -> Boxed<'a, Result<Answer>> {
         Box::pin(async move {
             if !self.options.remember && !matches!(query, Query::Resolve { .. }) {
@@ -475,7 +477,7 @@ impl Client {
             let deadline = self.deadline();
             loop {
                 let session = self.session(deadline).await?;
-                // Before the life is looked at: see `Watch::over`.
+                // This must precede reading the stream's number: see `Watch::over`.
                 let asked = self.watch.memory.lock().ask(Moment::now());
                 let Some(life) = self.watch.stream(session.id()) else {
                     return self.query(caller, query).await;

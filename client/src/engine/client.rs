@@ -146,7 +146,7 @@ impl Client {
             early_records: Default::default(),
             reads: Reads::new(shared, Reader::new(datanodes.clone(), group.clone())),
             watch: Arc::new(Watch::new()),
-            // Without the stream on which they are told nobody could ask for a directory.
+            // Delegations need the invalidation stream, on which the leader recalls them.
             private: Private::new(options.write_behind && options.remember),
             ticks: Ticks::start(),
             config: config.clone(),
@@ -176,7 +176,7 @@ impl Client {
         Deadline::of(&self.options)
     }
 
-    /// The session, opened and kept alive from then on.
+    /// Returns the session. The first call opens it and starts to renew it.
     pub fn session(self: &Arc<Self>, deadline: Deadline) -> Boxed<'_, Result<Arc<Session>>> {
         Box::pin(async move {
             self.key.scope(deadline).await?;
@@ -196,7 +196,8 @@ impl Client {
             self.session_files.keep(session.id());
             tokio::spawn(keep_alive(Arc::downgrade(self), session.clone()));
             if self.files.any_open() {
-                // From an earlier session, which has expired. Files that still have a name are kept from here on.
+                // These files were opened in a session that has expired. Report them, so that the leader keeps those
+                // that still have a name.
                 let (client, session) = (self.clone(), session.clone());
                 tokio::spawn(async move { client.announce(&session).await });
             }
@@ -207,8 +208,8 @@ impl Client {
         Ok(session)
     }
 
-    /// A change of the namespace, done exactly once. If the session has expired before anything was sent
-    /// out it is done in a new one.
+    /// Applies a change of the namespace exactly once. If the session expired before anything was sent, the client uses
+    /// a new one.
     pub fn mutate<'a>(self: &'a Arc<Self>, caller: &'a Caller, op: Op) -> Boxed<'a, Result<OpReply>> {
         self.mutate_qualified(caller, op, None)
     }
@@ -253,7 +254,7 @@ impl Client {
         })
     }
 
-    /// One mutation of this very session, retried under its request number until the deadline.
+    /// Sends one mutation in exactly this session, and retries it under its request number until the deadline.
     pub fn mutate_in<'a>(
         &'a self,
         session: &'a Arc<Session>,
@@ -273,7 +274,7 @@ impl Client {
         deadline: Deadline,
     ) -> Boxed<'a, std::result::Result<OpReply, CallError>> {
         Box::pin(async move {
-            // Until its end, whatever that is.
+            // The guard lasts until the change ends, whatever its outcome.
             let mut changing = self.watch.changing(&op);
             self.watch.lent.take_back_for_change(changing.inodes(), changing.removed(), changing.moves_from()).await;
             if self.options.remember && matches!(op, Op::Rename { .. }) {
@@ -295,7 +296,7 @@ impl Client {
             })?;
             self.watch.settled_below(RequestId { number: acked_below, ..id });
             if answered.repeated {
-                // What the first attempt changed is not told again.
+                // The reply to a retry does not list what the first attempt changed.
                 self.watch.anything_may_have_changed();
             }
             match answered.reply {
@@ -319,12 +320,12 @@ impl Client {
         })
     }
 
-    /// Asks until the deadline, and says anew now and then which other requests of the session have been answered: the
-    /// namenode may refuse this one until it knows.
+    /// Sends a mutation until the deadline. It periodically updates the request's acknowledgement of the session's
+    /// other requests, because the namenode may refuse this one until it has that.
     ///
-    /// While too few datanodes take writes a request for a chunk is refused, and the next one has another number: one for all
-    /// that time would be in the way of everything else that the session does (`namenode/CONSISTENCY.md`, section 2). But
-    /// one that may have been carried out has to learn of its chunk.
+    /// While too few datanodes accept writes, a request for a chunk fails, and the next attempt uses another number.
+    /// Keeping one number for that whole time would block all other requests of the session (`namenode/CONSISTENCY.md`,
+    /// section 2). A request that may have been applied keeps its number, so that the client learns of its chunk.
     async fn ask_for_change(
         &self,
         mut request: MetaRequest,
@@ -386,7 +387,7 @@ impl Client {
         })
     }
 
-    /// A read that names a grant of this very session.
+    /// Sends a query that carries a grant of exactly this session.
     pub async fn query_in(
         &self,
         session: &Session,
@@ -429,7 +430,7 @@ impl Client {
 
     /// Stops the background tasks, and closes the session.
     pub async fn close(&self) {
-        // Chunks that are not sealed by now are sealed with the session, at the same length.
+        // The end of the session seals the remaining chunks, at the same length.
         self.stopped.cancel();
         if let Some(session) = self.sessions.take() {
             let is_abandoned = super::loss::activity::has_pending(self) || self.private.journaled_bytes() > 0;
@@ -458,7 +459,7 @@ impl Drop for Client {
 /// How long the client waits for the namenode to close a session; it expires by itself otherwise.
 pub(crate) const CLOSE_SESSION: Duration = Duration::from_secs(5);
 
-/// How long a mutation is repeated as it is.
+/// How long the client retries a mutation before it updates the acknowledgement in it.
 const ACKNOWLEDGE: Duration = Duration::from_secs(5);
 
 /// How long the client keeps a connection that it does not use. Its check-ins keep the one to the leader. A new connection
@@ -468,14 +469,16 @@ const DATANODE_UNUSED: Duration = Duration::from_secs(30);
 
 const TOO_FEW_PAUSE: Duration = Duration::from_millis(500);
 
-/// After so long a request that may have been carried out was, or never will be: its entry has been committed or written
-/// over by a new leader. If nobody led for all that time, a chunk may stay open until the session ends.
+/// After this long, a request with an unknown outcome has been applied or never will be: its entry has been committed,
+/// or overwritten by a new leader. If there was no leader for that whole time, a chunk may stay open until the session
+/// ends.
 const DECIDED: Duration = Duration::from_secs(30);
 
-/// So much later than it should a lease is renewed at most after the machine was suspended.
+/// The longest delay of a lease renewal after the machine resumes from suspend.
 const LATE: Duration = Duration::from_millis(500);
 
-/// As `sleep`, by the clock that goes on while the machine is suspended: when it wakes up, much waits for the renewal.
+/// As `sleep`, but on a clock that runs while the machine is suspended. After a resume, many calls wait for the
+/// renewal.
 async fn pause(time: Duration, ticks: Ticks) {
     let end = Moment::now() + time;
     loop {
@@ -487,7 +490,7 @@ async fn pause(time: Duration, ticks: Ticks) {
     }
 }
 
-/// Renews the lease every third of it, until the session is over or nobody uses the client.
+/// Renews the lease at each third of its length, until the session ends or the client is dropped.
 pub(super) async fn keep_alive(client: Weak<Client>, session: Arc<Session>) {
     let period = Duration::from_millis(session.grant.lease_ms) / 3;
     let Some(ticks) = client.upgrade().map(|client| client.ticks) else { return };
@@ -505,7 +508,7 @@ pub(super) async fn keep_alive(client: Weak<Client>, session: Arc<Session>) {
             Ok(Renewed::Announce) => {
                 super::locks::report::introduce_again(&client, session.id());
                 if let Err(error) = client.announce(&session).await {
-                    // It is asked for again with the next renewal.
+                    // The leader asks again at the next renewal.
                     debug!(%error, "failed to report open files to the new leader");
                 }
             }

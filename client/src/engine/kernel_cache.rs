@@ -1,4 +1,4 @@
-//! Tracks the attributes and names that a mount's kernel may cache ("lent" in this module).
+//! Tracks the attributes and names that a mount's kernel may cache.
 //!
 //! The kernel gets a TTL only within the client's own cache lease, and the client invalidates the kernel's copy before
 //! it acknowledges an invalidation from the leader. Attributes can be invalidated at once, but a name has to expire.
@@ -26,40 +26,41 @@ use crate::rights::tokens::Use;
 use listed::Listed;
 use walked::Walked;
 
-/// The kernel counts from when the program that has asked gets to see the answer, which may have to wait for a
-/// processor.
+/// The allowance for scheduling delay. The kernel starts a TTL when the calling program sees the reply, and that
+/// program may have to wait for a processor.
 const LATE: Duration = Duration::from_millis(200);
 
 /// The pause before an invalidation is repeated for an inode that the kernel is about to get or to forget.
 const ASK_AGAIN: Duration = Duration::from_millis(5);
 
-/// So much earlier than this client the kernel stops to believe names: they cannot be taken back, and the leader waits
-/// for nobody longer than he may believe. If the program that has asked gets a processor later than that, the kernel
-/// believes a name that others see changed.
+/// A name's TTL ends this long before the client's cache lease. Names cannot be invalidated, and the leader waits for a
+/// client only until its lease ends. If the calling program is scheduled later than this margin, the kernel can use a
+/// name that other clients already see changed.
 const NAME_MARGIN: Duration = Duration::from_millis(120);
 
-/// A program that works through a large directory comes back to a name later than one in a small one. So a name of a
-/// private directory is lent until so long after the one before: with more than 500 a second the term grows, and with
-/// fewer it shrinks to the usual one.
+/// A program takes longer to return to a name in a large directory than in a small one. The TTL of a name in a
+/// delegated directory therefore ends this long after the previous one. Above 500 look-ups a second the TTL grows, and
+/// below that it shrinks to the usual value.
 const BUSY_STEP: Duration = Duration::from_millis(2);
 
-/// Up to here it grows. Whoever looks first into such a directory from elsewhere, or moves a name out, waits for that.
+/// The longest such TTL. Another client's first access to the directory, or a rename out of it, may wait this long.
 const BUSY_TERM_MAX: Duration = Duration::from_millis(500);
 
-/// Inodes lent at one time; more are not lent.
+/// The most inodes that have a TTL at one time. Further inodes get none.
 const LENT_MAX: usize = 64 << 10;
 
-/// So much earlier than this client the kernel stops to believe: it rounds times up.
+/// A TTL ends this long before the client's own lease, because the kernel rounds times up.
 const MARGIN: Duration = Duration::from_millis(20);
 
 /// A callback that invalidates the kernel's cached attributes of an inode. It returns `false` if the kernel does not
 /// know the inode, because it has evicted it or has not received the reply yet.
 pub type TakeBack = Box<dyn Fn(InodeId) -> bool + Send + Sync>;
 
-/// Attributes that were taken back are not lent again for so long: to take them back is a matter of two threads.
+/// Attributes get no TTL for this long after an invalidation, which is costly because it involves two threads.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// Nobody waits for that, and the next one who looks asks by himself.
+/// The deadline for renewing the cache lease in the background. No call waits for that, and a later look-up asks the
+/// leader itself.
 const RENEWAL_DEADLINE: Duration = Duration::from_secs(1);
 
 /// A generation of the metadata cache; see [`Dfs::mark`](crate::Dfs::mark).
@@ -70,20 +71,21 @@ pub struct Mark(pub(crate) [Option<Asked>; GROUPS_MAX]);
 pub(crate) struct Lent {
     pub take_back: OnceLock<TakeBack>,
     attributes: Mutex<Attributes>,
-    /// Private directories, and until when names in them are believed.
+    /// For each delegated directory, when the kernel's cached names in it expire.
     names: Mutex<HashMap<InodeId, Moment>>,
     /// Names in other directories.
     walked: Mutex<Walked>,
     listed: Mutex<Listed>,
-    /// The leader is being asked so that what is remembered may be believed for longer.
+    /// Whether a request to renew the cache lease is in flight.
     renewing: AtomicBool,
 }
 
 #[derive(Default)]
 struct Attributes {
-    /// Until when they are believed.
+    /// When the kernel's cached attributes of each inode expire.
     until: HashMap<InodeId, Moment>,
-    /// Those that have just been taken back: what changes all the time is not worth it.
+    /// Recently invalidated inodes, which get no TTL until the given time. Caching constantly changing attributes does
+    /// not pay.
     resting: HashMap<InodeId, Moment>,
     /// Those of `until` that are known to be directories.
     directories: HashSet<InodeId>,
@@ -105,7 +107,7 @@ impl Attributes {
     }
 }
 
-/// Notes until when something is believed; `false` if there is no room.
+/// Records when a cached entry expires. Returns `false` if the table is full.
 fn note(lent: &mut HashMap<InodeId, Moment>, inode: InodeId, now: Moment, end: Moment) -> bool {
     if lent.len() >= LENT_MAX {
         lent.retain(|_, until| *until > now);
@@ -119,8 +121,8 @@ fn note(lent: &mut HashMap<InodeId, Moment>, inode: InodeId, now: Moment, end: M
 }
 
 impl Lent {
-    /// Lends what is believed until `believed`, `at_most` so long: for how long from `now` on. To be called while
-    /// nobody can take back the inode from this client.
+    /// Returns the TTL, from `now`, for attributes that this client may cache until `believed`. The TTL does not exceed
+    /// `at_most`. The caller must prevent the invalidation of the inode in the client's own cache during the call.
     pub fn lend(&self, inode: InodeId, now: Moment, believed: Moment, at_most: Duration) -> Duration {
         let Some((time, end)) = self.term(now, believed, at_most, MARGIN) else { return Duration::ZERO };
         let Attributes { until: lent, resting, .. } = &mut *self.attributes.lock();
@@ -143,20 +145,20 @@ impl Lent {
         time
     }
 
-    /// As `lend`, of a name in a directory that is private to this session: nobody else changes it, and before the
-    /// directory is shared, or the name is moved to where others see it, there is a wait.
+    /// As `lend`, for a name in a directory that is delegated to this session. No other client changes the name, and
+    /// the client waits for the TTL before it returns the delegation or moves the name to where others can see it.
     pub fn lend_private_name(&self, parent: InodeId, now: Moment, believed: Moment, at_most: Duration) -> Duration {
         let Some((time, end)) = self.term(now, believed, at_most, MARGIN) else { return Duration::ZERO };
         if note(&mut self.names.lock(), parent, now, end) { time } else { Duration::ZERO }
     }
 
-    /// For how long the next name in a private directory is worth lending: at least for the usual term.
+    /// The TTL for the next name in a delegated directory, which is at least `usual`.
     fn busy_term(&self, parent: InodeId, now: Moment, usual: Duration) -> Duration {
         let left = self.private_names_until(&[parent]).map_or(Duration::ZERO, |until| until.since(now + LATE));
         (left + BUSY_STEP).min(BUSY_TERM_MAX).max(usual)
     }
 
-    /// A name was moved from one private directory to another, and the kernel believes it there for as long.
+    /// Records a rename between two delegated directories. The kernel keeps the name's TTL in the new directory.
     pub fn private_name_moved(&self, from: InodeId, to: InodeId) {
         let mut names = self.names.lock();
         if let Some(until) = names.get(&from).copied() {
@@ -165,8 +167,9 @@ impl Lent {
         }
     }
 
-    /// These directories have become private. Names that the kernel cached before now move without the leader's
-    /// knowledge, so a recall must wait for them too. Changes in them no longer invalidate the kernel's attributes.
+    /// Records that these directories are now delegated. Names that the kernel cached before now move without the
+    /// leader's knowledge, so a recall must wait for them too. Changes in them no longer invalidate the kernel's
+    /// attributes.
     pub fn directories_delegated(&self, directories: &[InodeId]) {
         let now = Moment::now();
         for directory in directories {
@@ -179,7 +182,7 @@ impl Lent {
         }
     }
 
-    /// As `lend`, of a name that leads to a directory, if it is looked up all the time.
+    /// As `lend`, for the name of a directory. The name gets a TTL only if it is looked up frequently.
     fn lend_walked(
         &self,
         (parent, name): (InodeId, &Name),
@@ -193,19 +196,20 @@ impl Lent {
         if lends { time } else { Duration::ZERO }
     }
 
-    /// How long something is lent that is believed until `margin` behind that, and when it is over for certain.
+    /// Returns a TTL that ends at least `margin` before `believed`, and the time by which it has certainly expired.
     fn term(&self, now: Moment, believed: Moment, at_most: Duration, margin: Duration) -> Option<(Duration, Moment)> {
         let time = believed.since(now + margin).min(at_most);
         (!time.is_zero() && self.take_back.get().is_some()).then_some((time, now + time + LATE))
     }
 
-    /// As `lend`, of a name that was listed.
+    /// As `lend`, for a name in a listing.
     fn lend_listed(&self, directory: InodeId, now: Moment, believed: Moment, at_most: Duration) -> Duration {
         let Some((time, end)) = self.term(now, believed, at_most, NAME_MARGIN) else { return Duration::ZERO };
         if self.listed.lock().listed(directory, now, end) { time } else { Duration::ZERO }
     }
 
-    /// Returns when the attributes of none of these are believed any more. They may not be lent meanwhile.
+    /// Returns once the kernel no longer caches the attributes of any of these inodes. They must not get a new TTL
+    /// meanwhile.
     pub async fn take_back(self: &Arc<Self>, inodes: &[InodeId]) {
         let now = Moment::now();
         let lent: Vec<(InodeId, Moment)> = {
@@ -215,8 +219,8 @@ impl Lent {
         self.end(lent).await;
     }
 
-    /// As `take_back`, of what has changed already without anybody's asking; does not wait. Must be called within a
-    /// tokio runtime if any of it is lent.
+    /// As `take_back`, for inodes that have already changed without a request. It does not wait. It must be called
+    /// within a tokio runtime if the kernel may cache any of them.
     pub fn take_back_soon(self: &Arc<Self>, inodes: Vec<InodeId>) {
         let now = Moment::now();
         let is_lent =
@@ -227,15 +231,16 @@ impl Lent {
         }
     }
 
-    /// As `take_back`, for a change of this session's own, also of the names that it removes. What is moved out of
-    /// private directories the kernel takes along as it was lent, to where others may change it.
+    /// As `take_back`, for this session's own change. It also waits for the names that the change removes to expire,
+    /// and for those in `moves_from`: a name that is moved out of a delegated directory keeps its TTL, in a place where
+    /// other clients may change it.
     pub async fn take_back_for_change(
         self: &Arc<Self>,
         inodes: &[InodeId],
         removed: &[(InodeId, Name)],
         moves_from: &[InodeId],
     ) {
-        // Read off before anything is waited for, and waited for together.
+        // Read the expiry times before any wait, so that the waits overlap.
         let last = if removed.is_empty() { None } else { self.take_names(removed, Moment::now()) };
         let last = last.max(self.private_names_until(moves_from));
         self.take_back(inodes).await;
@@ -268,14 +273,14 @@ impl Lent {
         wait_until(last).await;
     }
 
-    /// As `take_back`, also of names in those that are private directories.
+    /// As `take_back`, and also waits for the names in the delegated directories among these inodes to expire.
     pub async fn take_back_with_names(self: &Arc<Self>, inodes: &[InodeId]) {
         self.take_back(inodes).await;
         wait_until(self.private_names_until(inodes)).await;
     }
 
-    /// As `take_back`, of everything but names in private directories: those rest on the session's lease, and not on
-    /// what a leader has said.
+    /// As `take_back`, for everything except names in delegated directories. Those depend on the session lease, not on
+    /// a leader's answers.
     pub async fn take_all_back(self: &Arc<Self>) {
         let now = Moment::now();
         let lent: Vec<(InodeId, Moment)> = {
@@ -291,7 +296,7 @@ impl Lent {
         let mut left = lent.clone();
         while !left.is_empty() {
             let (this, mut inodes) = (self.clone(), left.clone());
-            // A thread of its own: the kernel may take its time.
+            // Use a blocking thread, because the kernel may be slow.
             let asked = tokio::task::spawn_blocking(move || {
                 let Some(take_back) = this.take_back.get() else { return inodes };
                 // Another task may have finished with some of them since.
@@ -308,7 +313,7 @@ impl Lent {
         }
         let mut attributes = self.attributes.lock();
         for (inode, until) in lent {
-            // Not if it was lent anew.
+            // Keep the entry if the inode has a new TTL.
             if attributes.until.get(&inode) == Some(&until) {
                 attributes.until.remove(&inode);
             }
@@ -316,7 +321,7 @@ impl Lent {
     }
 }
 
-/// The kernel asks again from then on.
+/// Waits until a TTL has expired, after which the kernel asks again.
 async fn wait_until(over: Option<Moment>) {
     let left = over.map_or(Duration::ZERO, |over| over.since(Moment::now()));
     if !left.is_zero() {
@@ -377,14 +382,15 @@ impl Client {
         lends
     }
 
-    /// Asks the leader for the attributes of a directory in which a name is looked up all the time: with any answer of
-    /// his everything may be believed for longer. Without that, what is answered from memory is lent no more for some
-    /// time before anybody asks him again. What the name leads to may be private to this session, which answers then.
+    /// Renews the cache lease by asking the leader for the attributes of a directory in which a name is looked up
+    /// frequently. Any answer from the leader extends the lease. Without this, answers from the cache would get no TTL
+    /// for some time before the next request. The client asks about the parent, because the name's target may be
+    /// delegated to this session, which would then answer locally.
     fn believe_longer(self: &Arc<Self>, directory: InodeId) {
         if self.watch.lent.renewing.swap(true, Ordering::Relaxed) {
             return;
         }
-        // Attributes are told to whoever knows the inode. A name would have to be asked for by one who may search its
+        // Any caller that knows the inode may read its attributes, whereas a look-up needs search permission on the
         // parent.
         let (client, query) = (self.clone(), Query::GetAttr { inode: directory });
         tokio::spawn(async move {
@@ -402,7 +408,8 @@ impl Client {
         }
         let now = Moment::now();
         let lend = |believed| self.watch.lent.lend_listed(parent, now, believed, at_most);
-        // Only an invalidation of the parent waits for listed names, so a watch on a subdirectory's name is not enough.
+        // Only an invalidation of the parent waits for listed names, so a cache registration for a subdirectory's name
+        // is not enough.
         self.watch.while_entry((parent, name), attr.inode, now, lend).unwrap_or_default()
     }
 }

@@ -82,7 +82,7 @@ impl Handle {
         }
     }
 
-    /// That bytes of the file were lost, as far as this handle is still to be told by such a call.
+    /// The write error, if any, that the call `by` must still report to this handle.
     pub fn tell(&self, by: impl FnOnce(&mut Failures, &mut Heard) -> Option<Error>) -> Result<()> {
         by(&mut self.file.inner.lock().failures, &mut self.heard.lock()).map_or(Ok(()), Err)
     }
@@ -110,7 +110,7 @@ impl Drop for Handle {
         if self.mode.write && is_short_of_quota(&self.file) {
             self.client.holding.hurry();
         }
-        // Outside a runtime (at the end of the process) the session's end does what is left.
+        // Outside a runtime the process is ending, and the end of the session does the rest.
         if tokio::runtime::Handle::try_current().is_ok() {
             self.client.last_closed(&self.file);
         }
@@ -187,13 +187,13 @@ impl Client {
         }
     }
 
-    /// A handle on a file that the namenode has just opened for us.
+    /// A handle on a file that the namenode has just opened for this client.
     pub fn opened(self: &Arc<Self>, caller: &Caller, attr: &Attr, grant: &Grant, mode: OpenMode) -> Handle {
         self.handle(caller, self.files.attach(attr, caller, grant), mode)
     }
 
-    /// A handle on a file in a private directory, which the caller may open or has just `made`. `None` if it is private
-    /// no longer.
+    /// A handle on a file in a delegated directory, which the caller may open or has just `made`. `None` if the file is
+    /// no longer delegated.
     pub fn opened_privately(
         self: &Arc<Self>,
         caller: &Caller,
@@ -203,7 +203,7 @@ impl Client {
     ) -> Result<Option<Handle>> {
         let caller = &*self.key.caller(caller);
         let mask = if made { 0 } else { mode.mask() };
-        // A task that shares its directory or changes its mode from here on says that it is open.
+        // From here on, a task that returns the file's directory or changes its mode reports the file as open.
         let attach = || self.files.attach_unproven(attr, caller, mode);
         let file = self.private.while_accessible(caller, attr.inode, mask, attach)?;
         Ok(file.map(|file| self.handle(caller, file, mode)))
@@ -214,10 +214,10 @@ impl Client {
         Handle::new(self.clone(), file, mode, caller.uid, heard)
     }
 
-    /// Whether the bytes at `offset` may be read: it is proven by a grant, if only when some are looked for elsewhere
-    /// than here.
+    /// Checks that the range may be read. That needs a grant, unless the file is in a delegated directory and buffered
+    /// writes cover the whole range.
     pub async fn require_readable(self: &Arc<Self>, file: &FileState, offset: u64, len: usize) -> Result<()> {
-        // One after the other, as in `require_writable`.
+        // Take the two locks one after the other, as in `require_writable`.
         let here = {
             let inner = file.inner.lock();
             inner.is_readable() && inner.has_written(offset, inner.end_of_read(offset, len))
@@ -228,9 +228,11 @@ impl Client {
         self.grant(file, false).await.map(|_| ())
     }
 
-    /// Whether the file may be written: it is proven by a grant, if only when its bytes are committed.
+    /// Checks that the file may be written. That needs a grant, but a file in a delegated directory needs it only for
+    /// the commit.
     pub async fn require_writable(self: &Arc<Self>, file: &FileState) -> Result<()> {
-        // One after the other: the task that decides about private directories looks at open files.
+        // Take the two locks one after the other, because a task that holds the lock of the delegated directories
+        // examines open files.
         let writable = file.inner.lock().is_writable();
         if writable && self.private.holds(file.inode) {
             return Ok(());
@@ -238,7 +240,7 @@ impl Client {
         self.grant(file, true).await.map(|_| ())
     }
 
-    /// A grant of the current session; after a session has expired the file is opened again for it.
+    /// A grant of the current session. After a session has expired, the client reopens the file to get one.
     pub fn grant<'a>(self: &'a Arc<Self>, file: &'a FileState, write: bool) -> Boxed<'a, Result<Grant>> {
         Box::pin(async move {
             crate::engine::private::syncs::await_content(self, file.inode, self.deadline()).await?;
@@ -248,7 +250,7 @@ impl Client {
             {
                 return Ok(grant);
             }
-            // It may come with the answer to what is still to be sent.
+            // The grant may come with the reply to the queued changes.
             self.told_of(file.inode).await?;
             if let Some(session) = self.sessions.current()
                 && let Some(grant) = file.inner.lock().grant(write, session.id())
@@ -287,7 +289,7 @@ impl Client {
         })
     }
 
-    /// The attributes as this client's applications see them: with what it has changed and the namenode does not know.
+    /// The attributes as this client's applications see them, including the changes that the namenode lacks.
     pub fn merged(&self, attr: Attr) -> Attr {
         self.files.merge(self.private.current(attr))
     }
@@ -342,11 +344,12 @@ impl Client {
 
     async fn close_nameless(self: &Arc<Self>, file: &Arc<FileState>) {
         if self.private.holds(file.inode) {
-            // Decided here and now. Until then a caller that has just looked it up may open and read it.
+            // The client decides the release locally and at once. Until then, a caller that has just looked the file up
+            // may open and read it.
             let Some(_releasing) = self.releasing(file.inode).await else { return };
             self.release(file).await;
             if self.files.is_open(file.inode) {
-                // The caller was in time; the file goes when it is closed.
+                // A caller has opened the file in time, so its close releases the file.
                 file.inner.lock().nameless = true;
                 return;
             }

@@ -1,7 +1,6 @@
-//! Directory delegations ("private directories"): directories that this session created or was granted, and that no
-//! other client has accessed since. The client applies changes to a local copy with the namenode's own code, and sends
-//! them to the leader in batches. `namenode/CONSISTENCY.md`, sections 6.2 and 6.3, shows why applications cannot observe
-//! this.
+//! Directory delegations: directories that this session created or was granted, and that no other client has accessed
+//! since. The client applies changes to a local copy with the namenode's own code, and sends them to the leader in
+//! batches. `namenode/CONSISTENCY.md`, sections 6.2 and 6.3, shows why applications cannot observe this.
 
 mod acquire;
 mod clock;
@@ -44,31 +43,31 @@ pub(crate) use queue::{InodeState, Unsent};
 use state::{Answered, Decided, Opens, State};
 
 pub(crate) struct Private {
-    /// Whether new directories are made private.
+    /// Whether the client asks for the delegation of the directories that it creates.
     wanted: bool,
     /// Lock order: this, then the table of open files.
     state: RwLock<State>,
-    /// Held while numbers are being reserved, so that one of those who need them does it.
+    /// Held while inode numbers are being reserved, so that only one task reserves them.
     reserving: tokio::sync::Mutex<()>,
     /// Held while a delegation is requested: the client makes one such request at a time.
     acquiring: Arc<tokio::sync::Mutex<()>>,
     lookups: Mutex<Lookups>,
 
-    /// There is something to send that somebody waits for.
+    /// Notified when a caller waits for queued changes to be sent.
     work: Notify,
     /// A step has entered the queue.
     queued: Notify,
-    /// There is so much to send that those who make changes will soon have to wait.
+    /// Notified when the queue is so long that new changes will soon have to wait.
     filling_up: Notify,
-    /// Something was sent or lost, or an inode is free again.
+    /// Notified when changes were sent or lost, or an inode is no longer busy.
     progress: Notify,
     journal: journal::SessionJournal,
 }
 
-/// Between two looks at whether the session lasts.
+/// The interval between two checks of the session lease.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
-/// Files stored side by side.
+/// The number of files that are flushed concurrently.
 const STORED_AT_ONCE: usize = 64;
 
 /// While it lives, a request to the leader concerns these inodes. No step changes their attributes, and a delegation of
@@ -105,7 +104,7 @@ impl Drop for Asking {
     }
 }
 
-/// What became of a change.
+/// The outcome of an attempt to apply a change locally.
 pub(crate) enum Change {
     Done(OpReply),
     /// The namenode decides.
@@ -129,7 +128,7 @@ impl Private {
         })
     }
 
-    /// Whether this client may have anything for itself.
+    /// Whether this client uses delegations.
     pub fn is_wanted(&self) -> bool {
         self.wanted
     }
@@ -138,12 +137,12 @@ impl Private {
         !self.state.read().delegations().is_empty()
     }
 
-    /// Whether the inode is in a private directory.
+    /// Whether the inode is in a delegated directory.
     pub fn holds(&self, inode: InodeId) -> bool {
         self.state.read().holds(inode)
     }
 
-    /// `None` if the inode is in a private directory. Otherwise it does not enter the copy while the guard lives.
+    /// `None` if the inode is in a delegated directory. Otherwise it does not enter the copy while the guard lives.
     pub fn unless_held(self: &Arc<Self>, inode: InodeId) -> Option<Busy> {
         if !self.wanted {
             return Some(Busy { private: self.clone(), inodes: Vec::new() });
@@ -194,8 +193,8 @@ impl Private {
         self.state.read().delegated_among(inodes)
     }
 
-    /// Begins to tell the namenode what it has not been told, if there is anything. Whoever will wait for it can do other
-    /// things meanwhile.
+    /// Starts to send the queued changes, if there are any. A caller that will wait for them can do other work
+    /// meanwhile.
     pub fn tell_soon(&self) {
         let state = self.state.read();
         if state.sent() < state.last_step() {
@@ -203,19 +202,19 @@ impl Private {
         }
     }
 
-    /// Whether the session has to keep an inode without a name though nobody has it open: the namenode has not been
-    /// told of some change of it, or whoever has just looked its name up may yet open it.
+    /// Whether the session must keep an unlinked inode although it is not open. That is so if a change of it is unsent,
+    /// or if a program that has just looked up its name may still open it.
     pub fn keeps(&self, inode: InodeId) -> bool {
         let state = self.state.read();
         state.has_unsent(inode) || state.is_replaced(inode)
     }
 
-    /// Files that somebody may have looked up just before they were replaced.
+    /// The files that a program may have looked up just before they were replaced.
     pub fn replaced(&self) -> Vec<InodeId> {
         self.state.read().replaced()
     }
 
-    /// The attributes of an inode in a private directory.
+    /// The attributes of an inode in a delegated directory.
     pub fn attr(&self, inode: InodeId) -> Option<Attr> {
         self.state.read().attr(inode)
     }
@@ -226,15 +225,15 @@ impl Private {
         state.attr(state.entry(parent, name)?)
     }
 
-    /// Does `work` while an inode in a private directory has these attributes, with what was written to it. `None` if
-    /// it is in none, and `Some(None)` if it has others by now.
+    /// Runs `work` while an inode in a delegated directory has these attributes, including buffered writes. Returns
+    /// `None` if the inode is not in the copy, and `Some(None)` if its attributes have changed.
     pub fn while_held<T>(&self, attr: &Attr, files: &Files, work: impl FnOnce() -> T) -> Option<Option<T>> {
         let state = self.state.read();
         let held = files.merge(state.attr(attr.inode)?);
         Some((Attr { atime: attr.atime, ..held } == *attr).then(work))
     }
 
-    /// Does `work` while `caller` may access an inode in a private directory with these bits (4 read, 2 write, 1
+    /// Runs `work` while `caller` may access an inode in a delegated directory with these bits (4 read, 2 write, 1
     /// execute).
     pub fn while_accessible<T>(
         &self,
@@ -287,37 +286,38 @@ impl Private {
         unsent
     }
 
-    /// What a name in a private directory leads to.
+    /// The inode that has this name in a delegated directory.
     pub fn target_of(&self, parent: InodeId, name: &Name) -> Option<InodeId> {
         self.state.read().entry(parent, name)
     }
 
-    /// Does `work` while a name in a private directory leads to this inode.
+    /// Runs `work` while a name in a delegated directory refers to this inode.
     pub fn while_named<T>(&self, parent: InodeId, name: &Name, inode: InodeId, work: impl FnOnce() -> T) -> Option<T> {
         let state = self.state.read();
         (state.entry(parent, name) == Some(inode)).then(work)
     }
 
-    /// The regular files in a private directory; none of one with more than `max` names.
+    /// The regular files in a delegated directory. Empty if the directory has more than `max` names.
     pub fn files_in(&self, directory: InodeId, max: usize) -> Vec<InodeId> {
         self.state.read().files_in(directory, max)
     }
 
-    /// The attributes with what was changed here.
+    /// The attributes with the local changes applied.
     pub fn current(&self, attr: Attr) -> Attr {
         self.state.read().attr(attr.inode).unwrap_or(attr)
     }
 
-    /// The namenode has changed a file's bytes. `learn` is told what the file is now, with what was changed here,
-    /// before anybody is shown it; it must not come back here.
+    /// Applies the attributes of a file whose content has changed at the namenode. `learn` receives them, with the
+    /// local changes applied, before any other task can see them. It runs under the lock and must not call back into
+    /// this type.
     pub fn observe<T>(&self, attr: Attr, learn: impl FnOnce(Attr) -> T) -> T {
         let mut state = self.state.write();
         state.observe(&attr);
         learn(state.attr(attr.inode).unwrap_or(attr))
     }
 
-    /// To be held while bytes of the file are committed. `None` if the namenode must be told something of it first,
-    /// which is done soon, and after which commits are tried again.
+    /// Returns a guard to hold while the file's data is committed. `None` if queued changes of the file must be sent
+    /// first. The client sends them soon, and then retries its commits.
     pub fn committing(self: &Arc<Self>, inode: InodeId) -> Option<Busy> {
         let occupied = self.state.write().occupy(inode);
         match occupied {
@@ -329,7 +329,8 @@ impl Private {
         }
     }
 
-    /// Tells the namenode soon in whose names a file in a private directory is open, if it has not been told.
+    /// Queues a report of the callers that have opened a file in a delegated directory, unless the namenode already has
+    /// one.
     pub fn prove(&self, inode: InodeId, files: &Files) {
         let mut state = self.state.write();
         if state.holds(inode) {
@@ -337,7 +338,7 @@ impl Private {
         }
     }
 
-    /// A session has ended. What the namenode was not told of its directories is lost.
+    /// Handles the end of a session. The unsent changes in its directories are lost.
     pub fn session_over(&self, session: SessionId, error: &Error) {
         self.state.write().session_over(session, error);
         self.progress.notify_waiters();
@@ -359,7 +360,8 @@ impl Opens for Files {
 }
 
 impl Client {
-    /// Carries out a change if all that it touches is private, or waits until the namenode knows enough to do it.
+    /// Applies a change locally if everything that it touches is delegated. Otherwise waits until the namenode has the
+    /// queued changes that it needs to apply this one.
     pub fn change_privately<'a>(
         self: &'a Arc<Self>,
         caller: &'a Caller,
@@ -381,7 +383,7 @@ impl Client {
                 admission.needs_leader |= needs_leader;
                 let progress = self.private.progress.notified();
                 tokio::pin!(progress);
-                // From here on nothing is missed.
+                // Register first, so that no notification is missed.
                 progress.as_mut().enable();
                 let losses = self.private.losses();
                 let decided = self.decide_privately(caller, op, admission);
@@ -398,8 +400,9 @@ impl Client {
                     Decided::Numbers => Box::pin(self.reserve_numbers(deadline)).await?,
                     Decided::Ask { after, busy, left, open } => {
                         let busy = Busy { private: self.private.clone(), inodes: busy };
-                        // Others may be about to see and to change files, and this client has asked nobody to tell it.
-                        // Names stay as they are until the directory is shared: nobody else comes to them before.
+                        // Other clients may be about to see and change these files, and this client has no cache
+                        // registration for them. Cached names stay valid, because no other client reaches them before
+                        // the delegation is returned.
                         self.watch.lent.take_back(&left).await;
                         // A change of a name must not overtake anything that the client did before it. Nor may a
                         // truncation: the queue may have a backup copy of the file.
@@ -471,7 +474,7 @@ impl Client {
         decided
     }
 
-    /// The namenode has carried out a change for which it was asked at `asked`.
+    /// Handles the reply to a change that the client sent to the namenode at `asked`.
     pub fn changed_there(&self, session: &Session, op: &Op, reply: &OpReply, asked: Moment) {
         if matches!(op, Op::SetAttr { set, .. } if self.quotas.may_change_owner(set)) {
             self.quotas.outdate();
@@ -482,7 +485,7 @@ impl Client {
         match (op, reply) {
             (Op::MakeMasked { parent, name, private: true, .. }, OpReply::Made { attr, created: true, .. }) => {
                 self.private.state.write().adopt(&session.grant, *parent, name, attr, asked);
-                // It was told that the directory is empty, which it soon is not.
+                // The cache holds the directory as empty, which it soon will not be.
                 self.watch.forget(attr.inode);
             }
             (Op::Rename { from_parent, to_parent, .. }, _) if from_parent != to_parent => self.quotas.outdate(),
@@ -491,7 +494,8 @@ impl Client {
         }
     }
 
-    /// The answer if all that the query touches is private. Otherwise waits until the namenode knows enough to answer.
+    /// Answers a query locally if everything that it touches is delegated. Otherwise waits until the namenode has the
+    /// queued changes that it needs to answer.
     pub fn answer_privately<'a>(
         self: &'a Arc<Self>,
         caller: &'a Caller,
@@ -511,7 +515,7 @@ impl Client {
         })
     }
 
-    /// Waits until the namenode knows what was changed of the inode.
+    /// Waits until the namenode has all queued changes of the inode.
     pub async fn told_of(self: &Arc<Self>, inode: InodeId) -> Result<()> {
         let touched = Touched { inodes: vec![inode], ..Touched::default() };
         let after = self.private.state.read().last_of(&touched);
@@ -524,8 +528,8 @@ impl Client {
         self.sent(last, self.deadline()).await
     }
 
-    /// Waits until the namenode knows everything that was done so far. Also reports that something was lost: to
-    /// everybody who waits by then, or to the next.
+    /// Waits until the namenode has all changes made so far. It also reports a loss of changes, to all callers that are
+    /// waiting at that time or else to the next caller.
     pub async fn told_of_all(self: &Arc<Self>) -> Result<()> {
         self.sync_queue(true).await
     }
@@ -554,7 +558,7 @@ impl Client {
         self.private.state.write().lost.tell_sync(&mut heard).map_or(Ok(()), Err)
     }
 
-    /// When nothing private may be believed any more if the session is not heard of again.
+    /// When the local copy becomes invalid unless the session lease is renewed.
     pub(crate) fn lease_ends(&self, now: Moment) -> Moment {
         now + self.sessions.current().map_or(Duration::ZERO, |session| session.lease_left())
     }
@@ -563,8 +567,8 @@ impl Client {
         self.sessions.current().is_none_or(|session| session.lease_lasts())
     }
 
-    /// A session that has not been heard of for its lease may have ended, and others may have changed what was private
-    /// to it: nothing is decided here before that is known.
+    /// Waits for a valid session lease. A session whose lease has run out may have ended, and other clients may have
+    /// changed its directories, so the client must decide nothing locally until it knows.
     async fn require_lease(&self, deadline: Deadline) -> Result<()> {
         if !self.lease_lasts() && self.private.state.read().session().is_some() {
             Box::pin(self.await_lease(deadline)).await?;
@@ -599,7 +603,7 @@ impl Client {
             if is_new {
                 return Ok(());
             }
-            // Its directory may have been given up a moment ago, and the bytes in it may be on their way.
+            // The file's directory may have just left the copy while its data is still in flight.
             let is_closed = |file: &Arc<FileState>| file.inner.lock().is_closed();
             let moved = match known || !self.writes.dirty_files().iter().any(is_closed) && !self.files.any_untold() {
                 true => moved,
@@ -657,8 +661,8 @@ impl Client {
         .await
     }
 
-    /// As `store_all_of`. Whoever writes a file is told if bytes of it are lost; what is not stored nobody else can
-    /// see. Answers whether all is stored.
+    /// As `store_all_of`. A loss of data is reported to the file's writers, and other clients cannot see data that was
+    /// not stored. Returns whether all data is stored.
     async fn store_files(self: &Arc<Self>, dirty: Vec<Arc<FileState>>, deadline: Deadline) -> bool {
         let stored = stream::iter(dirty).map(|file| async move {
             let flushed = self.flush(&file, deadline).await;
@@ -670,7 +674,7 @@ impl Client {
         stored.buffer_unordered(STORED_AT_ONCE).fold(true, async |all, one| all && one).await
     }
 
-    /// A file's grant that came with the answer to what was sent.
+    /// Stores an open grant that came with the reply to a batch.
     fn granted(&self, grant: Grant) {
         if let Some(file) = self.files.get(grant.inode) {
             file.inner.lock().prove(grant);

@@ -42,29 +42,30 @@ use crate::error::{Error, Result};
 use crate::inode::readahead::{AHEAD_USUAL, BLOCK, Front, Reading};
 use crate::inode::state::FileState;
 
-/// Pieces of one read that are fetched at the same time.
+/// The number of pieces of one read that are fetched concurrently.
 const FETCHES: usize = 16;
 
 /// A read at the start of a file of at most this size fetches all of it: the kernel asks for such a file in several
 /// pieces, and each would cost a round trip.
 const WHOLE_FILE_MAX: u64 = 128 << 10;
 
-/// Before looking again where the bytes are, after their chunk was found gone.
+/// The pause before the client locates data again after finding its chunk gone.
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// The read side of one client.
 pub(crate) struct Reads {
     locations: Mutex<Locations>,
-    /// Where chunks end whose end was cut off, as the namenode has said: what a file has behind that is lost. An end
-    /// never comes back, so nothing here is ever out of date in a way that matters.
+    /// The ends of chunks that have lost their tail, as the namenode reported them. File data beyond such an end is
+    /// lost. A lost tail never comes back, so these entries cannot become stale in a way that matters.
     ends: Mutex<HashMap<ChunkId, u32>>,
     pub reader: Reader,
     pub disk_cache: Arc<OnceLock<DiskCache>>,
     small_files: SmallFiles,
     fragmented: Mutex<defragment::Fragmented>,
-    /// Bytes that may be read ahead.
+    /// The prefetch budget in bytes.
     ahead: Arc<Semaphore>,
-    /// Files whose atime the namenode is to be told. Taken while a file's `inner` is held, never the other way round.
+    /// The files whose atime the client must report. A task may take this lock while it holds a file's `inner`, but
+    /// never the other way round.
     noted: Mutex<HashMap<InodeId, Arc<FileState>>>,
     telling: AtomicBool,
     unreported: Mutex<report::Unreported>,
@@ -109,12 +110,12 @@ impl Reads {
         self.locations.lock().remember(location);
     }
 
-    /// Only these replicas count from here on.
+    /// Replaces the cached list of the chunk's replicas.
     pub fn replicas_are(&self, chunk: ChunkId, nodes: &[NodeId]) {
         self.locations.lock().keep_replicas(chunk, nodes);
     }
 
-    /// The chunk has no more bytes than this, although files name some behind them.
+    /// Records that the chunk ends here, although files refer to bytes beyond that.
     fn ends_at(&self, chunk: ChunkId, end: u32) {
         let mut ends = self.ends.lock();
         if ends.len() >= LOCATIONS_MAX {
@@ -133,7 +134,8 @@ impl Reads {
 }
 
 impl Client {
-    /// The bytes at `offset`, `len` of them, or fewer at the end of the file; or those in front of what cannot be read.
+    /// Reads `len` bytes at `offset`, or fewer at the end of the file. After an error, the result has the bytes before
+    /// it.
     pub(crate) async fn read(self: &Arc<Self>, handle: &Handle, offset: u64, len: usize) -> Result<Front> {
         let deadline = self.deadline();
         loop {
@@ -153,14 +155,14 @@ impl Client {
         }
     }
 
-    /// As `read`, to where the file ended as far as was known before.
+    /// As `read`, up to the file size that was known when the read began.
     async fn read_to_known_end(self: &Arc<Self>, handle: &Handle, offset: u64, len: usize) -> Result<Front> {
         let file = &handle.file;
         self.require_readable(file, offset, len).await?;
         if !handle.mode.no_atime && len > 0 {
             self.note_read(file);
         }
-        // What is committed after this moment is at least as new as what is laid over it.
+        // Anything committed after this point is at least as new as the overlay.
         let (end, window_bytes, overlay) = {
             let mut inner = file.inner.lock();
             let end = inner.end_of_read(offset, len);
@@ -212,7 +214,7 @@ impl Client {
         Ok(Front::join(parts))
     }
 
-    /// Committed bytes, through the blocks that are read ahead, to which those of `ahead` are added.
+    /// Reads committed data through the prefetched blocks, and starts to prefetch the blocks in `ahead`.
     fn read_in_blocks<'a>(
         self: &'a Arc<Self>,
         file: &'a Arc<FileState>,
@@ -245,10 +247,10 @@ impl Client {
                         file.inner.lock().blocks.was_read(index, in_block.len());
                         Front::all(front.bytes.slice(in_block))
                     }
-                    // No room to read ahead, the file has grown since, or the attempt failed.
+                    // The prefetch budget is used up, the file has grown since, or the prefetch failed.
                     other => {
-                        // A block with lost bytes stays: to read it again would take as long again, and would not help the
-                        // pieces of it that are good.
+                        // A block with lost data stays cached. Fetching it again would be just as slow, and would not
+                        // help its intact parts.
                         let lost = |error: &Error| error.kind == ErrorKind::Corrupt;
                         if !other.is_ok_and(|front| front.rest.as_ref().is_some_and(lost)) {
                             file.inner.lock().blocks.remove(index);
@@ -266,9 +268,9 @@ impl Client {
         })
     }
 
-    /// The block, whose reading starts if it has not. `None` behind the end of the file, or if there is no
-    /// room to read ahead. A block that a program has begun is fetched only if it `is_needed`. The greater its `distance`
-    /// from the reader, the more room it must leave for the next blocks of other readers.
+    /// Returns the block, and starts to fetch it if necessary. `None` beyond the end of the file, or if the prefetch
+    /// budget is used up. A block that a program has begun is fetched only if it `is_needed`. The greater its
+    /// `distance` from the reader, the more of the budget it must leave for the next blocks of other readers.
     fn block(self: &Arc<Self>, file: &Arc<FileState>, index: u64, is_needed: bool, distance: u64) -> Option<Reading> {
         let mut inner = file.inner.lock();
         if let Some(reading) = inner.blocks.get(index) {
@@ -316,8 +318,7 @@ impl Client {
         }
     }
 
-    /// The committed bytes of exactly `[start, end)`, or those in front of what cannot be read; zeros where nothing was
-    /// ever written.
+    /// The committed bytes of exactly `[start, end)`, or those before the first unreadable byte. Holes read as zeros.
     pub(crate) fn read_committed<'a>(
         self: &'a Arc<Self>,
         file: &'a Arc<FileState>,
@@ -327,7 +328,7 @@ impl Client {
         Box::pin(async move { self.read_in_turn(file, start, end, None).await })
     }
 
-    /// As `read_committed`, for who reads one piece behind the other.
+    /// As `read_committed`, for a sequential reader.
     async fn read_in_turn(
         self: &Arc<Self>,
         file: &Arc<FileState>,
@@ -359,7 +360,8 @@ impl Client {
                     let mut pieces = stream::iter(left)
                         .map(|extent| async move { (extent, self.fetch(file, &extent, deadline, None).await) })
                         .buffered(FETCHES);
-                    // In order, so that what lies in front of a failure is known when it is met.
+                    // Take the results in order, so that all data before a failure is complete when the failure is
+                    // seen.
                     let mut outcome = Ok(None);
                     while let Some((extent, fetched)) = pieces.next().await {
                         match fetched {

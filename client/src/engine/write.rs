@@ -40,12 +40,12 @@ use crate::engine::write::space::Reservation;
 use crate::engine::write::stock::Stock;
 use crate::inode::state::{FileState, Slot};
 
-/// The write side of one client. None of its locks is held while another of them, or an `await`, is
-/// waited for; a file's `inner` may be held while `dirty` or `writers` is taken, never the other way round.
+/// The write side of one client. No task holds one of its locks while it takes another of them, or across an `await`. A
+/// task may hold a file's `inner` while it takes `dirty` or `writers`, but never the other way round.
 pub(crate) struct Writes {
     budget: Budget,
-    /// Files with uncommitted bytes. Those that are stored together lie in a chunk in the order in which they were
-    /// made, mostly, and that is the order in which files are read.
+    /// The files with uncommitted data, by inode number. Files that are stored together thus lie in a chunk mostly in
+    /// the order of their creation, which is the order in which programs read them.
     dirty: Mutex<BTreeMap<InodeId, Arc<FileState>>>,
     /// Chunks that take appends or are still to be sealed.
     writers: Mutex<HashMap<ChunkId, Arc<ChunkWriter>>>,
@@ -98,8 +98,7 @@ impl Writes {
         self.dirty.lock().get(&inode).cloned()
     }
 
-    /// Whether the cluster does not take what it is sent, or has not lately: whoever closes a file waits for its bytes
-    /// then.
+    /// Whether the cluster is not accepting writes, or recently was not. A close then waits for the file's data.
     pub fn are_behind(&self) -> bool {
         self.late.load(Ordering::Relaxed) || self.stock.lacks_room()
     }

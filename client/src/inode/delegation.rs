@@ -16,7 +16,7 @@ use crate::inode::state::Inner;
 /// Calls in a short time after which the client asks: getting and returning a delegation costs two commits.
 const CALLS_MIN: u32 = 3;
 
-/// A client that had a useful delegation so long ago asks again at the first call of its turn.
+/// A client that had a useful delegation within this time asks again at the first call of its turn.
 const RECENT: Duration = Duration::from_secs(3);
 
 /// The backoff from short-lived delegations is forgotten after this time without another.

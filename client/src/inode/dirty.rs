@@ -12,8 +12,8 @@
 //! Acknowledged data is committed only after enough replicas have synced it. It stays in memory until then, so reads
 //! can overlay it and the client can resend it if a chunk fails.
 //!
-//! If the file has a journal, `fsync` writes its data there after a record (`note`). Once synced, that data is
-//! *promised*. The next commit includes all promised data, even where newer writes cover it.
+//! If the file has a journal, `fsync` writes a record there, followed by the data. Once synced, that data is
+//! *journaled*. The next commit includes all journaled data, even where newer writes cover it.
 
 mod commit;
 mod note;
@@ -30,33 +30,34 @@ pub(crate) use note::{Noting, Promises};
 
 use crate::chunk::append::FRAME_CUT;
 
-/// Bytes in one upload at most: it is the unit of resending and of what a lane queues.
+/// The largest upload in bytes. An upload is the unit that the client resends and that a lane queues.
 pub(crate) const UPLOAD_MAX: u64 = 1 << 20;
 
-/// Unbroken dirty bytes that are uploaded without waiting for a flush.
+/// A contiguous dirty range of this size is uploaded without waiting for a flush.
 const RUN_MIN: u64 = 1 << 20;
 
-/// Dirty bytes in many places that are uploaded without waiting for a flush: whoever writes so many is likely to write
-/// more, and would wait for all of them at its end.
+/// Scattered dirty data of this size is uploaded without waiting for a flush. A program that writes this much is likely
+/// to write more, and would otherwise wait for all of it at the end.
 const SCATTERED_MIN: u64 = 1 << 20;
 
-/// So many places are many. With fewer each may yet become a long run.
+/// The number of separate dirty ranges from which data counts as scattered. With fewer, each may still grow into a long
+/// run.
 const PLACES_MIN: usize = 64;
 
-/// Runs of at least this go through a chain into the file's own chunk; shorter ones share the pack.
+/// Runs of at least this size go through a chain into the file's own chunk. Shorter runs go into the shared chunk.
 pub(crate) const STREAM_MIN: u64 = 256 << 10;
 
-/// Runs in one upload. Each takes frames of its own, of which a chunk has room for so many.
+/// The most runs in one upload. Each run needs its own frames, and a chunk holds a limited number of frames.
 const RUNS_MAX: usize = 64;
 const _: () = assert!(2 * RUNS_MAX + (STREAM_MIN / FRAME_CUT as u64) as usize <= CHUNK_FRAMES_MAX as usize / 2);
 
-/// Small writes are gathered into segments of up to this, by copying.
+/// Small adjacent writes are copied into segments of up to this size.
 const GATHER_MAX: usize = 64 << 10;
 
-/// How often bytes that somebody waits for may be overwritten before the next write has to let them through.
+/// How often data that a flush waits for may be overwritten before the next write must wait for it to be stored.
 const HEIRS_MAX: u32 = 64;
 
-/// The leader can have the last note that was synced, or one of the few attempts after it.
+/// The leader can have the last journal record that was synced, or one of the few attempts after it.
 const SENT_TIMES_MAX: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -75,11 +76,11 @@ pub(crate) enum Lane {
 pub(crate) struct Upload {
     pub id: UploadId,
     pub lane: Lane,
-    /// Unbroken ranges of the file, each with its bytes in order.
+    /// Contiguous ranges of the file, each with its bytes in order.
     pub runs: Vec<Vec<Bytes>>,
 }
 
-/// Everything written up to some moment.
+/// Stands for all writes up to a point in time.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct Mark(u64);
 
@@ -87,44 +88,45 @@ pub(crate) struct Mark(u64);
 pub(crate) struct WriteState {
     /// By file offset.
     segments: BTreeMap<u64, Segment>,
-    /// Where segments are `Dirty`.
+    /// The ranges whose segments are `Dirty`.
     dirty: RangeSet,
     /// The part of `dirty` that is to be uploaded now.
     due: RangeSet,
     /// Where the last upload ended, and where the round ends: see `next_due`.
     round: (u64, u64),
-    /// File ranges of the uploads under way, in the order in which they lie in the chunk.
+    /// The file ranges of each upload in flight, in the order in which they lie in the chunk.
     uploads: BTreeMap<UploadId, Vec<(u64, u64)>>,
-    /// The commit under way.
+    /// The commit in flight.
     commit: Option<Commit>,
-    /// Raised by each write.
+    /// The sequence number of the latest write.
     sequence: u64,
-    /// Up to here somebody may wait until it is stored.
+    /// A caller may be waiting until the writes up to this sequence number are stored.
     awaited: u64,
     next_upload: u64,
-    /// Where the last stream upload ended: what goes on there joins it, however short.
+    /// Where the last stream upload ended. A run that starts there also goes to the stream, however short it is.
     stream_end: Option<u64>,
     /// The writes up to the last close that has waited for them.
     closed_at: Option<Mark>,
     /// Bytes in all segments.
     bytes: u64,
-    /// Of these: `Acked` and not being committed.
+    /// The part of `bytes` that is `Acked` and not being committed.
     acked_bytes: u64,
     /// When the last write happened.
     mtime: Option<Timestamp>,
-    /// The note on its way, unless a commit has begun since: that makes it worth nothing.
+    /// The journal record in flight. A commit that begins meanwhile makes the record void and clears this field.
     noting: Option<(UploadId, Mark)>,
     promises: Promises,
-    /// The write times in the latest notes and commits since the last confirmed commit.
+    /// The write times in the latest journal records and commits since the last confirmed commit.
     sent_times: Vec<Timestamp>,
 }
 
 #[derive(Debug)]
 struct Segment {
     data: Data,
-    /// Of the oldest write in it, or of one that it took the place of while somebody waited for that.
+    /// The sequence number of the segment's oldest write, or of a write that it replaced while a caller waited for that
+    /// write.
     sequence: u64,
-    /// How often that happened.
+    /// How often a write that a caller waited for was replaced here.
     heirs: u32,
     /// Sequence number of the oldest uncommitted write to this range, including writes that it replaced.
     first_write: u64,
@@ -145,9 +147,9 @@ enum Place {
 
 #[derive(Debug)]
 struct Commit {
-    /// As they were sent. A write may since have cut the segments they came from.
+    /// The extents as they were sent. A write may since have cut the segments that they came from.
     extents: Vec<Extent>,
-    /// Of the oldest write in them.
+    /// The sequence number of the oldest write in `extents`.
     oldest: u64,
     promises: Promises,
     /// The buffer was emptied after the commit began, so a refusal brings nothing back.
@@ -157,12 +159,12 @@ struct Commit {
 #[derive(Debug)]
 enum Data {
     Shared(Bytes),
-    /// Small writes being gathered.
+    /// Small adjacent writes that are being merged.
     Growing(Vec<u8>),
 }
 
 impl WriteState {
-    /// Takes a write. Returns how many bytes of older segments it replaced.
+    /// Buffers a write. Returns how many bytes of older segments it replaced.
     pub fn write(&mut self, offset: u64, bytes: Bytes, now: Timestamp) -> u64 {
         if bytes.is_empty() {
             return 0;
@@ -193,7 +195,7 @@ impl WriteState {
         if let Some((start, end)) = self.dirty.containing(offset).filter(|(start, end)| end - start >= RUN_MIN) {
             self.due.insert(start, end);
         }
-        // What is written again and again waits: it would be sent each time.
+        // An overwrite does not start an upload, or data that is rewritten repeatedly would be sent each time.
         let is_scattered = replaced == 0 && self.dirty.len() >= PLACES_MIN;
         if is_scattered && self.dirty.bytes() - self.due.bytes() >= SCATTERED_MIN {
             self.make_all_due();
@@ -201,13 +203,14 @@ impl WriteState {
         replaced
     }
 
-    /// Drops everything at and behind `size`. Returns how many bytes that were. What is being committed
-    /// is committed all the same; whoever cuts the file waits for that first.
+    /// Drops all data from offset `size` on, and returns the number of bytes dropped. A commit in flight still takes
+    /// effect, so the caller waits for it before it truncates the file at the leader.
     pub fn truncate(&mut self, size: u64) -> u64 {
         self.cut(size, u64::MAX)
     }
 
-    /// Drops a write of one byte, if it is unchanged and unsent and no flush waits for it. Returns how many bytes that were.
+    /// Drops a write of one byte, if it is unchanged and unsent and no flush waits for it. Returns the number of bytes
+    /// dropped.
     pub fn retract_byte(&mut self, offset: u64, write: Mark) -> u64 {
         let is_that_write = |segment: &Segment| {
             (segment.len(), segment.place, segment.sequence, segment.first_write) == (1, Place::Dirty, write.0, write.0)
@@ -216,7 +219,7 @@ impl WriteState {
         if retracts { self.cut(offset, offset + 1) } else { 0 }
     }
 
-    /// Drops everything. Returns how many bytes that were.
+    /// Drops all data, and returns the number of bytes dropped.
     pub fn discard(&mut self) -> u64 {
         self.uploads.clear();
         self.stream_end = None;
@@ -226,7 +229,7 @@ impl WriteState {
         self.cut(0, u64::MAX)
     }
 
-    /// All that is dirty is to be uploaded now, and somebody may wait for that. `is_done` tells when it is committed.
+    /// Makes all dirty data due for upload, for a caller that may wait for it. `is_done` reports when it is committed.
     pub fn force(&mut self) -> Mark {
         self.awaited = self.sequence;
         self.make_all_due()
@@ -238,7 +241,7 @@ impl WriteState {
         self.mark()
     }
 
-    /// As `force`, but nobody waits: of what is overwritten until then nothing need be stored.
+    /// As `force`, but no caller waits, so data that is overwritten before its upload need not be stored.
     pub fn make_all_due(&mut self) -> Mark {
         for (start, end) in self.dirty.iter() {
             self.due.insert(start, end);
@@ -246,8 +249,9 @@ impl WriteState {
         self.mark()
     }
 
-    /// The oldest write in `[start, end)` that somebody may wait for, and that no commit under way has, and how often any of
-    /// them was overwritten. He waits for what takes its place: otherwise neither would be stored when he is told so.
+    /// Examines the writes in `[start, end)` that a caller may wait for and that are not in the commit in flight.
+    /// Returns the oldest sequence number and the highest overwrite count among them. The caller must also wait for a
+    /// write that replaces them, or its flush would succeed with neither write stored.
     fn awaited_in(&self, start: u64, end: u64) -> Option<(u64, u32)> {
         let found = self.awaited_segments(start, end).map(|(_, segment)| (segment.sequence, segment.heirs));
         found.reduce(|(oldest, most), (sequence, heirs)| (oldest.min(sequence), most.max(heirs)))
@@ -262,8 +266,9 @@ impl WriteState {
         overlapping.map(|(at, segment)| (*at, segment)).filter(move |(_, segment)| is_awaited(segment))
     }
 
-    /// Whether bytes in `[start, end)` are all that somebody waits for, and have been overwritten so often that they are to be
-    /// stored before the next write there: he would wait for ever. Counts anew from then on.
+    /// Whether a write to `[start, end)` must first wait for the data there to be stored. That is so if a flush waits
+    /// only for overwritten data, and this range has been overwritten so often that the flush might never end. Restarts
+    /// the count if it returns `true`.
     pub fn has_to_let_through(&mut self, start: u64, end: u64) -> bool {
         let crowded = |(at, segment): (u64, &Segment)| (segment.heirs >= HEIRS_MAX).then_some(at);
         let crowded: Vec<u64> = self.awaited_segments(start, end).filter_map(crowded).collect();
@@ -276,25 +281,26 @@ impl WriteState {
         true
     }
 
-    /// Everything written so far.
+    /// A mark for all writes so far.
     pub fn mark(&self) -> Mark {
         Mark(self.sequence)
     }
 
-    /// Whether nothing written up to the mark is still on its way.
+    /// Whether all writes up to the mark have left the buffer and are in no pending commit or journal record.
     pub fn is_done(&self, mark: Mark) -> bool {
         !self.segments.values().any(|segment| segment.sequence <= mark.0)
             && self.commit.as_ref().is_none_or(|commit| commit.oldest > mark.0)
             && !self.promises.are_older_than(mark)
     }
 
-    /// Whether everything written up to the mark is on datanodes, committed or not; but for what was overwritten since. That
-    /// would be waited for without end where many places are overwritten all the time: each commit leaves less of it.
+    /// Whether all writes up to the mark are on datanodes, committed or not. Data that was overwritten since does not
+    /// count: if many ranges are overwritten constantly, the wait would never end, whereas each commit reduces that
+    /// data.
     pub fn is_uploaded(&self, mark: Mark) -> bool {
         !self.unsent(mark).any(|segment| segment.heirs == 0)
     }
 
-    /// How many bytes written up to the mark are on no datanode yet.
+    /// How many bytes written up to the mark are not on a datanode yet.
     pub fn unsent_bytes(&self, mark: Mark) -> u64 {
         self.unsent(mark).map(Segment::len).sum()
     }
@@ -302,7 +308,7 @@ impl WriteState {
     fn unsent(&self, mark: Mark) -> impl Iterator<Item = &Segment> {
         let is_unsent =
             move |segment: &&Segment| segment.sequence <= mark.0 && !matches!(segment.place, Place::Acked { .. });
-        // What is due goes out in the order of the file: what is left is near its end.
+        // Uploads go in file order, so the unsent segments are probably near the end.
         self.segments.values().rev().filter(is_unsent)
     }
 
@@ -333,7 +339,8 @@ impl WriteState {
         self.segments.last_key_value().map_or(0, |(start, segment)| start + segment.len())
     }
 
-    /// Sets the time that the next commit gives the file, `None` to leave it alone. What it would have given.
+    /// Sets the mtime that the next commit gives the file; `None` leaves the mtime unchanged. Returns the previous
+    /// value.
     pub fn replace_mtime(&mut self, mtime: Option<Timestamp>) -> Option<Timestamp> {
         std::mem::replace(&mut self.mtime, mtime)
     }
@@ -343,7 +350,7 @@ impl WriteState {
         self.mtime.filter(|_| !self.segments.is_empty())
     }
 
-    /// Where uncommitted bytes are in `[start, end)`, in order; neighbours may touch.
+    /// The ranges of uncommitted bytes within `[start, end)`, in order. Adjacent ranges are not merged.
     pub fn ranges(&self, start: u64, end: u64) -> Vec<(u64, u64)> {
         let first = self.segments.range(..=start).next_back().map_or(start, |(&first, _)| first);
         let found = self.segments.range(first..end.max(first));
@@ -389,8 +396,8 @@ impl WriteState {
         self.sent_times.push(time);
     }
 
-    /// The next upload that is due, if any. Short runs go together as far as they make up no long one: what an upload
-    /// costs by itself is more than what a page costs.
+    /// The next upload that is due, if any. Short runs are combined up to the size of a long run, because the fixed
+    /// cost of an upload exceeds the cost of a page.
     pub fn next_upload(&mut self) -> Option<Upload> {
         let (start, end, lane) = self.next_run()?;
         self.next_upload += 1;
@@ -414,8 +421,8 @@ impl WriteState {
         Some(Upload { id, lane, runs })
     }
 
-    /// What is due next: in the order of the file, and in rounds. What comes up behind has to wait for the next round, so that
-    /// bytes which are written again and again are in nobody's way.
+    /// The next range that is due. The client sweeps the file in rounds, by offset. A range that becomes due behind the
+    /// current position waits for the next round, so constantly rewritten data cannot starve the rest.
     fn next_due(&mut self) -> Option<(u64, u64)> {
         let (at, round_end) = self.round;
         let next = self.due.next_from(at).filter(|(start, _)| *start < round_end);
@@ -425,11 +432,11 @@ impl WriteState {
         next.or_else(|| self.due.first())
     }
 
-    /// What is due next, and the way it goes.
+    /// The next run that is due, and its lane.
     fn next_run(&mut self) -> Option<(u64, u64, Lane)> {
         let (start, due_end) = self.next_due()?;
         let end = due_end.min(start + UPLOAD_MAX);
-        // What is due is dirty, so a run is found; it may reach further than what is due.
+        // Due data is always dirty, so this finds a run. The run may extend beyond the due range.
         let run_end = self.dirty.containing(start).map_or(end, |(_, end)| end);
         let joins = self.stream_end == Some(start);
         let stream_min = if self.closed_at == Some(self.mark()) { RUN_MIN } else { STREAM_MIN };
@@ -437,7 +444,7 @@ impl WriteState {
         Some((start, end, lane))
     }
 
-    /// Takes `[start, end)`, which is dirty, into an upload.
+    /// Assigns the dirty range `[start, end)` to an upload.
     fn send(&mut self, id: UploadId, start: u64, end: u64) -> Vec<Bytes> {
         self.split(start);
         self.split(end);
@@ -453,7 +460,7 @@ impl WriteState {
             .collect()
     }
 
-    /// An upload is on every live replica of `chunk`, from chunk offset `at`.
+    /// Records that an upload is on every live replica of `chunk`, from chunk offset `at`.
     pub fn handle_ack(&mut self, id: UploadId, chunk: ChunkId, mut at: u32) {
         for (start, end) in self.uploads.remove(&id).unwrap_or_default() {
             for (offset, segment) in self.segments.range_mut(start..end) {
@@ -466,7 +473,7 @@ impl WriteState {
         }
     }
 
-    /// An upload did not get through: it is due again.
+    /// Makes the data of a failed upload due again.
     pub fn handle_failure(&mut self, id: UploadId) {
         self.noting.take_if(|(noting, _)| *noting == id);
         for (start, end) in self.uploads.remove(&id).unwrap_or_default() {
@@ -474,16 +481,16 @@ impl WriteState {
         }
     }
 
-    /// Too few replicas of `chunk` are left: what is acknowledged there is due again. What is being
-    /// committed stays, as if the nodes had died a moment later; and so does what a journal has promised, which is
-    /// committed with the replicas that there were.
+    /// Handles a chunk that has too few replicas left: the data acknowledged there becomes due again. Data in the
+    /// commit in flight stays, as if the datanodes had died a moment later. Journaled data also stays, and is committed
+    /// with the replicas that it had.
     pub fn handle_lost(&mut self, chunk: ChunkId) {
         if !self.promises.are_in(chunk) {
             self.handle_taken(chunk);
         }
     }
 
-    /// Nothing on `chunk` can be committed any more: it is no longer ours.
+    /// Handles a chunk that this session no longer owns, so that no data in it can be committed.
     pub fn handle_taken(&mut self, chunk: ChunkId) {
         if self.promises.are_in(chunk) {
             self.promises.clear();
@@ -501,12 +508,12 @@ impl WriteState {
         self.closed_at = Some(self.mark());
     }
 
-    /// The file's own chunk is closed: what follows need not join it.
+    /// Records that the file's own chunk is closed, so the next run need not continue it.
     pub fn handle_stream_closed(&mut self) {
         self.stream_end = None;
     }
 
-    /// Whether something acknowledged on `chunk` waits for a commit.
+    /// Whether data that was acknowledged in `chunk` waits for a commit.
     pub fn waits_on(&self, chunk: ChunkId) -> bool {
         let waits =
             |segment: &Segment| matches!(segment.place, Place::Acked { chunk: c, committing: false, .. } if c == chunk);
@@ -522,7 +529,7 @@ impl WriteState {
         if start + last.len() != offset || last.place != Place::Dirty || last.data.len() + bytes.len() > GATHER_MAX {
             return false;
         }
-        // Who waits for that one does not wait for these, which may stay for a while.
+        // A caller that waits for that segment must not wait for the new bytes, which may stay buffered for a while.
         if last.sequence <= self.awaited {
             return false;
         }
@@ -531,7 +538,7 @@ impl WriteState {
         true
     }
 
-    /// Removes `[start, end)` from the segments. Returns how many bytes that were.
+    /// Removes `[start, end)` from the segments, and returns the number of bytes removed.
     fn cut(&mut self, start: u64, end: u64) -> u64 {
         self.split(start);
         self.split(end);
@@ -550,7 +557,7 @@ impl WriteState {
         removed
     }
 
-    /// Makes `at` the border of segments.
+    /// Splits the segment that spans offset `at`, if there is one.
     fn split(&mut self, at: u64) {
         let Some((&start, segment)) = self.segments.range_mut(..at).next_back() else { return };
         if start + segment.len() <= at {
@@ -562,7 +569,7 @@ impl WriteState {
         segment.data = Data::Shared(bytes);
         let place = match segment.place {
             Place::Acked { chunk, at, committing } => Place::Acked { chunk, at: at + head as u32, committing },
-            // An upload knows where in the file its bytes are from.
+            // An upload records its own file ranges, so its place needs no adjustment.
             place @ (Place::Dirty | Place::Uploading(_)) => place,
         };
         let tail = Segment { data: Data::Shared(tail), place, ..*segment };
@@ -599,7 +606,7 @@ impl Data {
         }
     }
 
-    /// The bytes, which from here on do not grow.
+    /// Freezes the data and returns a shared reference to it.
     fn share(&mut self) -> Bytes {
         match self {
             Data::Shared(bytes) => bytes.clone(),

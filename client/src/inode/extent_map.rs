@@ -5,15 +5,15 @@ use dfs_proto::Extent;
 use dfs_proto::msg::meta::FileMap;
 use dfs_proto::ranges::RangeSet;
 
-/// Extents remembered of one file; a map that grows larger starts anew. About 3 MiB.
+/// The most extents that are cached for one file, about 3 MiB. A map that grows larger is cleared.
 const EXTENTS_MAX: usize = 64 << 10;
 
 #[derive(Default, Debug)]
 pub(crate) struct ExtentMap {
-    /// Which content of the file this is the map of. Without meaning while nothing is known.
+    /// The file version that the map describes. It has no meaning while `known` is empty.
     version: u64,
     extents: ExtentSet,
-    /// Where every extent is in `extents`; what lies between them there is a hole.
+    /// The ranges for which `extents` is complete. A gap between extents within these ranges is a hole.
     known: RangeSet,
 }
 
@@ -23,7 +23,7 @@ impl ExtentMap {
         self.known.clear();
     }
 
-    /// The extents in `[start, end)`, cut to it, if all are known.
+    /// The extents in `[start, end)`, clipped to that range, if all are known.
     pub fn get(&self, start: u64, end: u64) -> Option<Vec<Extent>> {
         if !self.known.covers(start, end) {
             return None;
@@ -31,8 +31,8 @@ impl ExtentMap {
         Some(self.extents.within(start, end).collect())
     }
 
-    /// The first extents from `start` on, at most `limit`, cut to `[start, end)`; and up to where these are all
-    /// and known: `start` itself if nothing is.
+    /// Returns at most `limit` extents from `start` on, clipped to `[start, end)`, and the offset up to which that list
+    /// is complete. The offset is `start` if nothing is known there.
     pub fn front(&self, start: u64, end: u64, limit: usize) -> (Vec<Extent>, u64) {
         let end = self.known_to(start).min(end);
         let mut found = self.extents.within(start, end);
@@ -41,12 +41,12 @@ impl ExtentMap {
         (front, complete_to.max(start))
     }
 
-    /// How far everything is known from `start` on; `start` itself if nothing is.
+    /// The end of the known range that contains `start`, or `start` if there is none.
     pub fn known_to(&self, start: u64) -> u64 {
         self.known.containing(start).map_or(start, |(_, end)| end)
     }
 
-    /// Takes an answer about `[start, end)`.
+    /// Caches the leader's answer for `[start, end)`.
     pub fn learn(&mut self, start: u64, end: u64, map: &FileMap) {
         if map.version != self.version || self.extents.len() + map.extents.len() > EXTENTS_MAX {
             self.clear();
@@ -61,7 +61,7 @@ impl ExtentMap {
         self.known.insert(start, end);
     }
 
-    /// A commit of our own took the file from one version to the next.
+    /// Applies this client's own commit, which took the file from version `from` to version `to`.
     pub fn overwrite(&mut self, from: u64, to: u64, extents: &[Extent]) {
         if self.known.is_empty() || self.version != from {
             self.clear();

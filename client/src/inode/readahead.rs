@@ -18,7 +18,8 @@ use crate::chunk::read_order::{End, Turn};
 use crate::error::{Error, Result};
 use crate::flow::Flow;
 
-/// Bytes of a block: one stream's worth of a datanode's time, and what the kernel asks for at once.
+/// The size of a block in bytes. It is what the client reads from a datanode in one stream, and what the kernel
+/// requests at once.
 pub(crate) const BLOCK: u64 = 1 << 20;
 
 /// Blocks ahead of a reader, unless the file's rate and latency need more.
@@ -45,25 +46,25 @@ const CONTINUATIONS_MIN: u32 = 3;
 /// Separate runs of blocks that are remembered as read.
 const BEGUN_MAX: usize = 1024;
 
-/// How far from the expected place a read may be and still count as going on: reads of one application
-/// arrive out of order through the kernel's threads. Of long reads, which the kernel makes to read ahead itself, more are
-/// under way at once.
+/// How far from the expected offset a read may start and still count as sequential, because the kernel's threads
+/// reorder an application's reads. Long reads come from the kernel's own readahead, and more of them are in flight at
+/// once.
 const SLACK: u64 = 2 * BLOCK;
 const SLACK_OF_LONG: u64 = 8 * BLOCK;
 const LONG: u64 = BLOCK;
 
-/// Of small reads behind a jump, so many have to go on before anything is read ahead: where somebody reads here and there,
-/// some are close to each other by chance, and each would have two blocks read for nothing.
+/// After a seek, this many small reads must be sequential before the client prefetches. Some random reads are close
+/// together by chance, and each such case would waste two blocks.
 const DOUBTS: u32 = 3;
 const SMALL: u64 = 128 << 10;
 
 pub(crate) type Reading = Shared<BoxFuture<'static, Result<Front>>>;
 
-/// The bytes of a range from its start on: all of them, or those in front of the first that cannot be read.
+/// The readable prefix of a range: all of its bytes, or those before the first unreadable byte.
 #[derive(Clone, Debug)]
 pub(crate) struct Front {
     pub bytes: Bytes,
-    /// Why there are no more.
+    /// The error that ended the prefix.
     pub rest: Option<Error>,
 }
 
@@ -72,12 +73,12 @@ impl Front {
         Front { bytes, rest: None }
     }
 
-    /// The whole range, or what is wrong with it.
+    /// The whole range, or the error.
     pub fn complete(self) -> Result<Bytes> {
         self.rest.map_or(Ok(self.bytes), Err)
     }
 
-    /// What there is of it; an error if that is nothing.
+    /// The readable prefix, or the error if the prefix is empty.
     pub fn some(self) -> Result<Bytes> {
         match self.rest {
             Some(error) if self.bytes.is_empty() => Err(error),
@@ -90,7 +91,7 @@ impl Front {
         if len > self.bytes.len() as u64 { self } else { Front::all(self.bytes.slice(..len as usize)) }
     }
 
-    /// Several that lie one behind the other, up to the first that is not complete.
+    /// Concatenates consecutive ranges, up to and including the first incomplete one.
     pub fn join(fronts: Vec<Front>) -> Front {
         let rest = fronts.iter().find_map(|front| front.rest.clone());
         let many = fronts.iter().position(|front| front.rest.is_some()).map_or(fronts.len(), |at| at + 1);
@@ -116,17 +117,17 @@ struct Stream {
     continuations: u32,
     /// Where the furthest read ended.
     next: u64,
-    /// Blocks to read ahead; doubles while reads go on.
+    /// The number of blocks to prefetch. It doubles while reads stay sequential.
     ahead: u64,
-    /// Small reads that have yet to go on.
+    /// How many more sequential small reads are needed before prefetching starts.
     doubts: u32,
     /// Where the reads began after the last jump.
     jumped_to: Option<u64>,
 }
 
 impl Sequential {
-    /// Notes a read of `[start, end)`. Returns which blocks are worth reading ahead if the handle reads in sequence; none
-    /// of those that a read has passed already, as nobody would come for them any more.
+    /// Records a read of `[start, end)`. If the handle reads sequentially, returns the blocks to prefetch. They exclude
+    /// blocks that a read has already passed, which would not be used.
     pub fn advance(&mut self, start: u64, end: u64) -> Option<Range<u64>> {
         if self.latest.is_continued(start, end) {
             return self.latest.advance(start, end, self.window_bytes);
@@ -196,9 +197,9 @@ pub(crate) struct Blocks {
 struct Block {
     reading: Reading,
     used: Instant,
-    /// Bytes that nobody has got yet.
+    /// The number of bytes that no reader has received yet.
     unread: usize,
-    /// When the next one may be read from the same disk.
+    /// Signals when the next block may be read from the same disk.
     end: Arc<End>,
     _room: OwnedSemaphorePermit,
 }
@@ -247,7 +248,7 @@ impl Blocks {
         self.blocks.remove(&index);
     }
 
-    /// Whether all these blocks are here, or on their way.
+    /// Whether all these blocks are cached or being fetched.
     pub fn have(&self, mut wanted: RangeInclusive<u64>) -> bool {
         !self.blocks.is_empty() && wanted.all(|index| self.blocks.contains_key(&index))
     }
@@ -258,7 +259,8 @@ impl Blocks {
         Some(block.reading.clone())
     }
 
-    /// Who has got all of a block keeps it himself: its room is for others.
+    /// Counts `len` bytes of a block as read. A fully read block is dropped to free its memory, because the reader has
+    /// the data.
     pub fn was_read(&mut self, index: u64, len: usize) {
         if let Some(block) = self.blocks.get_mut(&index) {
             block.unread = block.unread.saturating_sub(len);
@@ -268,7 +270,7 @@ impl Blocks {
         }
     }
 
-    /// For who reads the block: behind the one in front of it.
+    /// The turn for fetching this block, which follows that of the previous block.
     pub fn turn(&self, index: u64) -> Turn {
         let before = index.checked_sub(1).and_then(|before| self.blocks.get(&before));
         Turn::behind(before.map(|block| block.end.clone()))

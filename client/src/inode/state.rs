@@ -28,16 +28,17 @@ use crate::inode::write_errors::Failures;
 use crate::recorder::Recorded;
 pub(crate) use saved::SavedFile;
 
-/// Syncs in a short time after which a file gets a journal: to begin and to end one costs as much as a few of them.
+/// A file gets a journal after this many syncs in a short time. Starting and ending a journal costs as much as a few
+/// syncs.
 const SYNCS_MIN: u32 = 4;
 
-/// What this client knows of one inode and has under way for it.
+/// The client's cached state and pending operations for one inode.
 pub(crate) struct FileState {
     pub inode: InodeId,
     pub inner: Mutex<Inner>,
-    /// Something was acknowledged, committed or failed.
+    /// Notified when data is acknowledged or committed, or fails.
     pub progress: Notify,
-    /// Writes share it; a change of size has it alone.
+    /// Writes hold this lock shared, and a change of size holds it exclusively.
     pub resize: tokio::sync::RwLock<()>,
     /// One append at a time.
     pub appending: tokio::sync::Mutex<()>,
@@ -47,14 +48,14 @@ pub(crate) struct FileState {
     pub appends: AtomicUsize,
     /// The file's own chunk.
     pub stream: Slot,
-    /// The file's journal, if it has one. Locked while a note is on its way.
+    /// The file's journal, if it has one. Locked while a record is in flight.
     pub keeping: tokio::sync::Mutex<Keeping>,
     /// The running calls that have pinned a token.
     pub calls: Mutex<TaskTracker>,
 }
 
 pub(crate) struct Inner {
-    /// As the namenode showed it last.
+    /// The latest attributes from the namenode.
     pub attr: Attr,
     pub map: ExtentMap,
     pub blocks: Blocks,
@@ -65,7 +66,7 @@ pub(crate) struct Inner {
     pub allowance: Option<ByteAllowance>,
     /// Why the buffered bytes cannot be uploaded. They are dropped once the journaled ones are committed.
     pub upload_error: Option<Error>,
-    /// Bytes that were lost.
+    /// The errors that have lost written data.
     pub failures: Failures,
     /// `Fact::Data`, from a write until its commit or a sync.
     pub recorded_data: Option<Recorded>,
@@ -90,7 +91,7 @@ pub(crate) struct Inner {
     pub read_only_handles: usize,
     /// When the client last reported the file to the leader as closed, or as open only for reading.
     pub reported_no_writer: Option<Instant>,
-    /// How often a version was seen that this client has not made, or not alone.
+    /// How many versions the client has seen that it did not produce alone.
     pub foreign_changes: u64,
     pub truncations: Truncations,
     /// A running truncation has dropped the buffered writes beyond this size. Reads must not return what those replaced.
@@ -99,36 +100,35 @@ pub(crate) struct Inner {
     pub is_from_expired_session: bool,
     /// The file is open in a snapshot that is gone, and its inode number now names other content in a later one.
     pub is_superseded: bool,
-    /// Without a name and held for us by the namenode: to be released at the last close.
+    /// The file has no name, and the namenode keeps it for this session. The client releases it at the last close.
     pub nameless: bool,
     /// The session that opened the file under a write lease. A later session is unknown to the lease, and must not write.
     pub leased_in: Option<SessionId>,
     read: Permit,
     write: Permit,
-    /// An uploader task runs.
+    /// Whether an uploader task is running.
     pub uploading: bool,
-    /// A grant to commit with is being asked for.
+    /// Whether a request for a grant to commit with is in flight.
     pub granting: bool,
-    /// What was written up to these moments is to be committed as soon as it is acknowledged; oldest first.
+    /// The writes up to these marks are to be committed as soon as they are acknowledged. The oldest mark comes first.
     pub commit_marks: VecDeque<Mark>,
     /// Syncs that wait until bytes are acknowledged.
     pub syncing: usize,
-    /// What had been written by a tick of the writeback clock, and when that was: the last one at which all that an
-    /// earlier one had found was committed. `None` if there was nothing at the last tick.
+    /// The writes at a tick of the write-back clock, and the time of that tick. The field advances only once those
+    /// writes are committed. `None` if the file had no uncommitted data at the last tick.
     pub aged: Option<(Mark, Instant)>,
-    /// It has had bytes that were cut away: until its last handle is closed, a close waits for those that take their
-    /// place.
+    /// A truncation has removed data. Until the last handle is closed, a close waits for the data that replaces it.
     pub cut: bool,
-    /// In the client's list of files with uncommitted bytes.
+    /// Whether the file is in the client's list of files with uncommitted data.
     pub listed: bool,
     pub read_note: Option<ReadNote>,
-    /// The version that the file had at the namenode after the last change of this client's.
+    /// The file's version at the namenode after this client's last change.
     pub stored_version: u64,
-    /// What notes promised is to be committed as soon as it can be: the file's journal ends.
+    /// The file's journal is ending, so the journaled data must be committed as soon as possible.
     pub journal_ends: bool,
-    /// The journal of the last promise.
+    /// The journal that holds the latest journaled write.
     pub promised_by: Weak<ChunkWriter>,
-    /// Another client has the file for itself: until then it is not committed again.
+    /// Another client holds the file's delegation, so the commit is not retried before this time.
     pub commit_after: Option<Instant>,
 
     /// The file has lost its last name, and keeps its uncommitted bytes only until its queued close is sent.
@@ -137,32 +137,32 @@ pub(crate) struct Inner {
     pub awaits_sync: Vec<(ChunkId, u32)>,
 }
 
-/// A permission from an open: in whose name, and the namenode's proof.
+/// The access that an open has established: the caller, and the namenode's open grant.
 #[derive(Clone, Default, Serialize, Deserialize)]
 struct Permit {
     caller: Option<Caller>,
     grant: Option<Grant>,
-    /// A proof of an open that the namenode has not heard of is on its way.
+    /// The client has requested a grant for an open that it checked locally.
     #[serde(skip)]
     asked: bool,
-    /// It was proven once: a descriptor keeps its access, whatever becomes of the file's mode.
+    /// The namenode has granted this access once. A descriptor keeps its access even if the file's mode changes.
     proven: bool,
 }
 
 impl Permit {
-    /// In whose name the file is opened again when the proof is good no longer.
+    /// The caller as whom the client reopens the file when the grant is no longer valid.
     fn successor(&self) -> Option<Caller> {
         if self.proven { Some(Caller::ROOT) } else { self.caller.clone() }
     }
 }
 
 impl Inner {
-    /// The attributes as this client's applications see them: with what they have written.
+    /// The attributes as this client's applications see them, including their uncommitted writes.
     pub fn merged_attr(&self) -> Attr {
         let mut attr = self.attr.clone();
         attr.size_bytes = attr.size_bytes.max(self.writes.end());
-        // What replaces stored bytes is counted twice until then, but never beyond the size: programs take a file
-        // that uses less for one with holes.
+        // An overwrite counts twice until its commit, but the total never exceeds the size. Buffered bytes must count,
+        // because programs treat a file that uses less than its size as sparse.
         attr.mapped_bytes = (attr.mapped_bytes + self.writes.bytes()).min(attr.size_bytes).max(attr.mapped_bytes);
         if let Some(read_at) = self.read_at() {
             attr.atime = attr.atime.max(read_at);
@@ -210,8 +210,8 @@ impl Inner {
         self.unreserved.is_none_or(|mark| self.writes.is_done(mark))
     }
 
-    /// Takes note of an answer about this inode, and returns whether to ignore it. A snapshot never changes, so one that
-    /// `differs` is about a later snapshot with the same inode numbers.
+    /// Records an answer about this inode, and returns whether to ignore it. A snapshot never changes, so an answer
+    /// that `differs` is about a later snapshot with the same inode numbers.
     pub fn note_superseded(&mut self, differs: bool) -> bool {
         self.is_superseded |= differs && self.handles > 0 && self.attr.inode.snapshot().is_some();
         self.is_superseded
@@ -224,7 +224,7 @@ impl Inner {
         }
     }
 
-    /// Takes newer attributes; what was cached of older content is dropped.
+    /// Applies newer attributes, and drops what was cached of older content.
     pub fn observe(&mut self, attr: &Attr) {
         if self.note_superseded((attr.version, attr.mtime) != (self.attr.version, self.attr.mtime)) {
             return;
@@ -259,9 +259,10 @@ impl Inner {
         }
     }
 
-    /// Takes the attributes after a commit of our own. The map is kept if nobody else changed the file.
+    /// Applies the attributes after this client's own commit. The extent map is kept if no other client changed the
+    /// file.
     pub fn observe_own(&mut self, attr: &Attr, extents: &[Extent]) {
-        // Read before it was committed is read before it changed; that this client has read it stays true.
+        // The commit changes the ctime, but this client's earlier read already saw the committed data and still counts.
         if let Some(note) = self.read_note.as_mut().filter(|note| note.seen_ctime == self.attr.ctime) {
             note.seen_ctime = attr.ctime;
         }
@@ -275,7 +276,7 @@ impl Inner {
         }
     }
 
-    /// When this client has read the file as it is.
+    /// When this client last read the file, unless the file has changed since.
     pub fn read_at(&self) -> Option<Timestamp> {
         self.read_note.filter(|note| note.seen_ctime == self.attr.ctime).map(|note| note.at)
     }
@@ -315,7 +316,7 @@ impl Inner {
         self.read.caller.get_or_insert(Caller::ROOT);
     }
 
-    /// The namenode takes the grants no longer: their key has been retired.
+    /// Drops the grants, which the namenode no longer accepts because their key has been retired.
     pub fn drop_grants(&mut self) {
         for permit in [&mut self.read, &mut self.write] {
             permit.grant = None;
@@ -323,7 +324,7 @@ impl Inner {
         }
     }
 
-    /// Takes a grant that came later than the open which it proves.
+    /// Stores a grant that arrived after the open that it proves.
     pub fn prove(&mut self, grant: Grant) {
         for (allowed, write) in [(grant.read, false), (grant.write, true)] {
             let permit = self.permit(write);
@@ -333,8 +334,9 @@ impl Inner {
         }
     }
 
-    /// In whose names it is open without a grant, which has not been asked for: for reading, for writing. What was
-    /// written or read through a handle that is closed now is committed and told in the name of its last user.
+    /// Returns the callers that have opened the file without a grant, each with its read and write access, and marks
+    /// their grants as requested. If the file is closed, its pending writes and reads are committed and reported as its
+    /// last user.
     pub fn take_unproven(&mut self) -> Vec<(Caller, bool, bool)> {
         let mut unproven = Vec::new();
         let is_open = self.handles > 0;
@@ -350,13 +352,13 @@ impl Inner {
         unproven
     }
 
-    /// Where a read of `len` bytes ends: with the file at the latest.
+    /// The end of a read of `len` bytes, limited to the size of the file.
     pub fn end_of_read(&self, offset: u64, len: usize) -> u64 {
         let end = self.attr.size_bytes.max(self.writes.end()).min(offset.saturating_add(len as u64));
         self.truncating_to.upgrade().map_or(end, |size| end.min(*size))
     }
 
-    /// Whether all of `[start, end)` are bytes written here that are not committed.
+    /// Whether this client's uncommitted writes cover all of `[start, end)`.
     pub fn has_written(&self, start: u64, end: u64) -> bool {
         start < end
             && matches!(&self.writes.overlay(start, end)[..], [(at, bytes)] if *at == start && bytes.len() as u64 == end - start)
@@ -367,18 +369,18 @@ impl Inner {
         self.handles > 0 && self.handles == self.read_only_handles && self.writes.is_empty()
     }
 
-    /// Whether a handle was opened for reading, proven or not.
+    /// Whether a handle was opened for reading, with or without a grant.
     pub fn is_readable(&self) -> bool {
         self.read.caller.is_some()
     }
 
-    /// Whether a handle was opened for writing, proven or not.
+    /// Whether a handle was opened for writing, with or without a grant.
     pub fn is_writable(&self) -> bool {
         self.write.caller.is_some()
     }
 
-    /// Takes an open that is not proven yet. An earlier caller may have lost permission since it closed the file;
-    /// and a proof in flight for that caller, or for an earlier open of this caller, may be refused.
+    /// Records an open that has no grant yet. An earlier caller may have lost permission since it closed the file. The
+    /// leader may also refuse a pending grant request for that caller, or for an earlier open by this caller.
     pub fn take_unproven_open(&mut self, caller: &Caller, write: bool) {
         let permit = self.permit(write);
         if permit.grant.is_none() {
@@ -459,7 +461,7 @@ impl FileState {
     }
 }
 
-/// That this client has read the file, and how it was then.
+/// Records that this client has read the file, and the file's state at that time.
 #[derive(Clone, Copy)]
 pub(crate) struct ReadNote {
     /// A file with another ctime has changed since, or its times were set.

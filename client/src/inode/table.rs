@@ -11,17 +11,17 @@ use crate::capacity::capacity;
 use crate::inode::state::{FileState, Inner, SavedFile};
 use crate::mode::OpenMode;
 
-/// Files that are closed and remembered for their extent maps; when there are more all are forgotten.
+/// The most closed files that are kept for their extent maps. Beyond this number, the client drops them all.
 const CLOSED_MAX: usize = 1024;
 
-/// Closed files that are remembered longer, because nobody has been told yet that bytes of them were lost.
+/// The most closed files that are kept longer because their write errors have not been reported.
 const UNTOLD_MAX: usize = 16_384;
 
 #[derive(Default)]
 pub(crate) struct Files {
     /// Lock order: this, then a file's `inner`.
     table: Mutex<HashMap<InodeId, Arc<FileState>>>,
-    /// Handles that are open.
+    /// The number of open handles.
     open: AtomicUsize,
     expired_sessions: AtomicU64,
 }
@@ -50,7 +50,7 @@ impl Files {
         self.get(inode).is_some_and(|file| file.inner.lock().handles > 0)
     }
 
-    /// The attributes with this client's uncommitted changes, which are noted if they are newer.
+    /// Returns the attributes with this client's uncommitted changes applied. Also caches them if they are newer.
     pub fn merge(&self, attr: Attr) -> Attr {
         match self.get(attr.inode) {
             Some(file) => {
@@ -67,7 +67,7 @@ impl Files {
         }
     }
 
-    /// A handle on a file of which the namenode may not know yet: the grant comes when it does.
+    /// Adds a handle on a file that the namenode may not know yet. The grant arrives once the namenode knows the file.
     pub fn attach_unproven(&self, attr: &Attr, caller: &Caller, mode: OpenMode) -> Arc<FileState> {
         self.attach_with(attr, |inner| {
             if mode.write {
@@ -112,7 +112,7 @@ impl Files {
         file
     }
 
-    /// Gives a handle back. `true` if it was the file's last.
+    /// Removes a handle. Returns whether it was the file's last.
     pub fn detach(&self, file: &Arc<FileState>) -> bool {
         let _table = self.table.lock();
         self.open.fetch_sub(1, Ordering::Relaxed);

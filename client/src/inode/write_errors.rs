@@ -14,17 +14,17 @@ use crate::error::Error;
 pub(crate) struct Failures {
     count: u64,
     last: Option<Error>,
-    /// Somebody has been told of the last one.
+    /// Whether the last failure has been reported.
     told: bool,
 }
 
-/// How much of it a descriptor has been told.
+/// Which failures have been reported to a descriptor.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Heard {
-    /// By writes that ended their calls with an error.
+    /// The failures reported by writes whose system calls returned the error.
     by_writes: u64,
     by_syncs: u64,
-    /// The last write was refused for it, and has ended its call, well or not.
+    /// The last write was refused. That ended its system call, with either an error or a short write.
     refused: bool,
 }
 
@@ -40,28 +40,29 @@ impl Failures {
         self.told = false;
     }
 
-    /// For a descriptor that is opened now.
+    /// The initial state of a descriptor that is opened now.
     pub fn heard(&self) -> Heard {
         let count = if self.told { self.count } else { self.count.saturating_sub(1) };
         Heard { by_writes: count, by_syncs: count, refused: false }
     }
 
-    /// Whether nobody has been told of the last one.
+    /// Whether the last failure is unreported.
     pub fn is_untold(&self) -> bool {
         self.last.is_some() && !self.told
     }
 
-    /// How many there were so far: for `since`.
+    /// The number of failures so far, to pass to `since`.
     pub fn count(&self) -> u64 {
         self.count
     }
 
-    /// The last one, if it came after so many.
+    /// The last failure, if there have been more than `count`.
     pub fn since(&self, count: u64) -> Option<Error> {
         self.last.clone().filter(|_| self.count > count)
     }
 
-    /// What a write has to say: until its program has certainly heard of it, or a sync has said it.
+    /// The error that a write must return. Writes repeat it until the program has certainly received it, or a sync has
+    /// reported it.
     pub fn tell_write(&mut self, heard: &mut Heard) -> Option<Error> {
         let error = self.since(heard.by_writes.max(heard.by_syncs));
         let begins_call = std::mem::replace(&mut heard.refused, error.is_some());
@@ -72,15 +73,15 @@ impl Failures {
         error
     }
 
-    /// What a close has to say: until a sync has said it. A descriptor is closed as often as there are copies of it,
-    /// and those of programs that were only given one hardly ever look.
+    /// The error that a close must return. Closes repeat it until a sync has reported it, because each duplicate of a
+    /// descriptor is closed separately, and programs that inherited one rarely check the result.
     pub fn tell_close(&mut self, heard: &Heard) -> Option<Error> {
         let error = self.since(heard.by_syncs)?;
         self.told = true;
         Some(error)
     }
 
-    /// What a sync has to say: each failure once, whatever writes and closes have said.
+    /// The error that a sync must return. A sync reports each failure once, even if writes and closes have reported it.
     pub fn tell_sync(&mut self, heard: &mut Heard) -> Option<Error> {
         let error = self.tell_close(heard)?;
         heard.by_syncs = self.count;
@@ -129,7 +130,8 @@ mod tests {
         assert!(failures.tell_sync(&mut failures.heard()).is_none());
     }
 
-    /// One write(2): its pieces until one is refused. Fails only if that is the first.
+    /// Simulates one `write(2)`, which sends its pieces until one is refused. It fails only if the first piece is
+    /// refused.
     fn call(
         failures: &mut Failures,
         heard: &mut Heard,
@@ -153,7 +155,7 @@ mod tests {
         for lost_behind in 0..PIECES {
             let mut failures = Failures::default();
             let mut heard = failures.heard();
-            // As write_all does: the rest again, until there is none or an error.
+            // Like `write_all`, retries the rest until it is done or a call fails.
             let done = call(&mut failures, &mut heard, PIECES, Some(lost_behind)).unwrap();
             assert_eq!(done, lost_behind + 1);
             assert!(call(&mut failures, &mut heard, PIECES, None).is_err(), "lost behind {lost_behind}");

@@ -13,7 +13,7 @@ use crate::turn::{DELAY_MAX, TURN, Turn};
 pub(crate) const EVERYTHING: Token = Token::whole(TokenMode::Write);
 /// An open that takes longer may have outlived the record that its file is shared.
 pub(crate) const OPEN_MAX: Duration = Duration::from_secs(5);
-/// A file is forgotten so long after its last use, and counts as uncontended so long after its last recall.
+/// A file is forgotten this long after its last use, and counts as uncontended this long after its last recall.
 const KEPT: Duration = OPEN_MAX.saturating_mul(2);
 
 /// What a call does with a file.

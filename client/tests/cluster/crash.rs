@@ -47,7 +47,7 @@ async fn every_way_to_commit_bytes_syncs_them_first() {
     assert!(all_synced(&cluster, cluster.namenode.files()["/own/closed"].inode), "a close in a private directory");
 }
 
-/// Runs a job in a private directory. Returns the files that the namenode had before each request, and at the end.
+/// Runs a job in a delegated directory. Returns the files that the namenode had before each request, and at the end.
 async fn crash_points(job: impl AsyncFnOnce(&Dfs, InodeId)) -> Vec<BTreeMap<String, Attr>> {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
     let dfs = cluster.client_with(behind()).await;

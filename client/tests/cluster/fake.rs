@@ -1,5 +1,5 @@
-//! A cluster in this process: real certificates, the in-memory network, the namenode's real rules over rows in
-//! memory, and datanodes that keep their chunks in memory and fail when told to.
+//! An in-process cluster: real certificates, the in-memory network, the namenode's real rules over rows in memory, and
+//! datanodes that keep their chunks in memory and can inject failures.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -53,8 +53,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Two namenodes, of which the first leads and the second points at it until a test decides otherwise,
-    /// and so many datanodes.
+    /// Starts two namenodes and this many datanodes. The first namenode leads and the second redirects to it, until a
+    /// test changes that.
     pub async fn start(datanodes: u64) -> Cluster {
         Cluster::start_with_lease(datanodes, Duration::from_secs(3)).await
     }
@@ -131,8 +131,8 @@ impl Cluster {
         self.datanodes.iter().filter(synced).count() >= 2
     }
 
-    /// Does what a leader does for the journal of a session that has ended. The power went, and of the replicas so many
-    /// answer as there must be, those that have synced least.
+    /// Replays the journal of a session that has ended, as a leader does. It assumes a power cut, after which only the
+    /// required number of replicas answer: those that have synced the least.
     pub fn roll_forward(&self, inode: InodeId) {
         let Some((chunk, version, row)) = self.namenode.journal_left(inode) else { return };
         let mut notes = Vec::new();
@@ -154,12 +154,12 @@ impl Cluster {
         self.namenode.apply(Body::RollForward { inode, chunk, version, extents, mtime }).unwrap();
     }
 
-    /// Bytes that the datanodes have, each replica by itself.
+    /// The bytes that the datanodes store, counting each replica.
     pub fn stored_bytes(&self) -> usize {
         self.datanodes[0].replicas.lock().values().map(|replica| replica.bytes.len()).sum()
     }
 
-    /// The power goes, and of a chunk that nobody appends to any more only `len` bytes were synced.
+    /// Simulates a power cut after which only `len` bytes of a finished chunk were synced.
     pub fn lose_end(&self, inode: InodeId, chunk: ChunkId, len: u32) {
         for replica in self.datanodes[0].replicas.lock().iter_mut().filter(|((_, of), _)| *of == chunk) {
             replica.1.bytes.truncate(len as usize);
@@ -240,7 +240,7 @@ impl Handler for Seat {
         if group.leader != self.id {
             let error = WireError { leader: Some(group.leader), ..WireError::new(ErrorKind::NotLeader, "a follower") };
             drop(send.send(&Err::<MetaReply, _>(error)).await);
-            // Whoever was asked instead of a silent leader knows the next one.
+            // The namenode that was asked in place of a silent leader knows the next leader.
             if let Some(next) = group.elect_when_asked {
                 self.namenode.group.lock().leader = next;
             }
@@ -284,7 +284,7 @@ impl Handler for Seat {
         let watches = matches!(request, MetaRequest::WatchStream { .. });
         let recalls = watches.then(|| self.namenode.recalls.lock().take()).flatten();
         if let Some(recalls) = recalls {
-            // Until the client goes.
+            // This runs until the client disconnects.
             let _ = recall(&self.namenode, recalls, &mut send, &mut recv).await;
             return;
         }
@@ -322,7 +322,7 @@ async fn recall(
     Ok(())
 }
 
-/// Who leads, and who has died without a word.
+/// Which namenode leads, and which has died silently.
 #[derive(Clone, Debug)]
 pub struct Group {
     pub leader: u64,
@@ -331,7 +331,7 @@ pub struct Group {
     pub elect_when_asked: Option<u64>,
 }
 
-/// A request that a silent namenode has got and does not answer.
+/// A request that a silent namenode has received and does not answer.
 struct Held<'a>(&'a Namenode);
 
 impl<'a> Held<'a> {
@@ -350,38 +350,39 @@ impl Drop for Held<'_> {
 pub struct Namenode {
     rows: Mutex<MemoryView>,
     nodes: Vec<NodeId>,
-    /// Mutations that are carried out and not answered.
+    /// The number of mutations to apply without a reply.
     pub swallow: Mutex<u32>,
     /// Receives the requests to set attributes, which are then neither applied nor answered.
     pub diverted: Mutex<Option<UnboundedSender<(PeerIdentity, MetaRequest)>>>,
     pub reports: Mutex<Vec<(ChunkId, NodeId)>>,
-    /// Inodes that a client said it has open.
+    /// The inodes that a client has reported as open.
     pub announced: Mutex<Vec<InodeId>>,
-    /// As a leader that is new, it asks the next session that renews its lease what is open there.
+    /// Makes the namenode ask the next session that renews its lease for its open files, as a new leader does.
     pub asks_for_open: AtomicBool,
-    /// Mutations carried out, by kind.
+    /// The number of applied mutations, by kind.
     pub done: Mutex<BTreeMap<&'static str, u32>>,
-    /// Queries answered.
+    /// The number of answered queries.
     pub asked: AtomicU32,
-    /// Questions to open a file, and others with it: which, and whether that was refused.
+    /// The requests to open a file together with others: their inodes, and whether each request was refused.
     pub opened_ahead: Mutex<Vec<(InodeId, Vec<InodeId>, bool)>>,
-    /// For how long their answers may be believed, where the client is told of changes.
+    /// The cache lease that comes with the answers to clients that receive invalidations.
     pub believed_ms: AtomicU32,
-    /// Messages about files that were closed.
+    /// The number of reports of closed files.
     pub closed: AtomicU32,
-    /// With a recall the session is asked to store everything, as for a snapshot. Until it says that it has.
+    /// Makes each recall also ask the session to store everything, as for a snapshot, until the session confirms that
+    /// it has.
     pub wants_stored: AtomicBool,
     pub group: Mutex<Group>,
-    /// Directories that somebody else wants to see: of the next session that asks to be told of changes.
+    /// The directories to recall from the next session that opens an invalidation stream.
     recalls: Mutex<Option<UnboundedReceiver<InodeId>>>,
     /// Requests that wait at a silent namenode now.
     held: Mutex<u32>,
-    /// The most that waited there while another one carried out a mutation.
+    /// The most requests that waited at a silent namenode while another one applied a mutation.
     pub held_while_serving: Mutex<u32>,
     /// While it is held, commits that arrive wait.
     pub commits: tokio::sync::RwLock<()>,
     pub commits_waiting: AtomicU32,
-    /// While it is held, changes of private directories that arrive wait.
+    /// While it is held, arriving batches of changes in delegated directories wait.
     pub sequences: tokio::sync::RwLock<()>,
     /// If it is `Some`, all files before each mutation.
     pub crash_points: Mutex<Option<Vec<BTreeMap<String, Attr>>>>,
@@ -398,11 +399,11 @@ pub struct Namenode {
     /// Renewals and changes of this session wait, as if its process were paused.
     pub unheard: Mutex<Option<SessionId>>,
     first_writer: std::sync::OnceLock<SessionId>,
-    /// No datanode has room for another chunk.
+    /// No datanode has space for another chunk.
     pub full: AtomicBool,
     /// Mutations of this kind cannot be carried out now.
     pub unavailable: Mutex<Option<&'static str>>,
-    /// Those that were refused for that: their numbers, and below which all were acknowledged.
+    /// The mutations that were refused as unavailable: the number and the `acked_below` value of each.
     pub put_off: Mutex<Vec<(u64, u64)>>,
 }
 
@@ -466,7 +467,7 @@ impl Namenode {
         state.write(vec![dfs_meta::Change { table: dfs_meta::Table::Hashes, key: key.into_bytes(), value }]);
     }
 
-    /// All that has a name in the rows, by path.
+    /// All named inodes in the rows, by path.
     pub fn files(&self) -> BTreeMap<String, Attr> {
         let (mut rows, mut files, mut session) = (self.rows.lock().clone(), BTreeMap::new(), SessionId(1));
         if rows::session(&rows, session).unwrap().is_none() {
@@ -495,19 +496,19 @@ impl Namenode {
         files
     }
 
-    /// Has the next session share the directories that are sent here.
+    /// Returns a sender. The namenode recalls each directory that is sent to it from the next session.
     pub fn recalls(&self) -> UnboundedSender<InodeId> {
         let (recall, recalls) = unbounded_channel();
         *self.recalls.lock() = Some(recalls);
         recall
     }
 
-    /// Whether a session has asked to be told of what is sent there.
+    /// Whether a session has opened the stream for those recalls.
     pub fn is_watched(&self) -> bool {
         self.recalls.lock().is_none()
     }
 
-    /// Whether the rows say that one session has the directory for itself.
+    /// Whether the rows record the directory as delegated to a session.
     pub fn is_private(&self, directory: InodeId) -> bool {
         rows::inode(&*self.rows.lock(), directory).unwrap().unwrap().private().is_some()
     }
@@ -516,7 +517,7 @@ impl Namenode {
         self.journal_session(inode).is_some()
     }
 
-    /// Whose the file is, if it has a journal.
+    /// The session that owns the file's journal, if it has one.
     pub fn journal_session(&self, inode: InodeId) -> Option<SessionId> {
         rows::journal(&*self.rows.lock(), inode).unwrap().map(|journal| journal.session)
     }
@@ -552,14 +553,14 @@ impl Namenode {
         self.apply(Body::ExpireSessions { sessions: vec![session] }).unwrap();
     }
 
-    /// The epoch of a chunk of this file, and the replicas that count.
+    /// The epoch of a chunk of this file, and its valid replicas.
     pub fn chunk(&self, inode: InodeId, chunk: ChunkId) -> (Epoch, Vec<NodeId>) {
         let found = query::file_info(&*self.rows.lock(), inode, &|_| Liveness::Live).unwrap().unwrap().chunks;
         let info = found.into_iter().find(|info| info.chunk == chunk).unwrap();
         (info.epoch, info.replicas.iter().map(|(node, _)| *node).collect())
     }
 
-    /// Ends a sealed chunk at the end of a frame, as if no disk had synced what is behind it.
+    /// Cuts a sealed chunk off at the end of a frame, as if no disk had synced the rest.
     fn cut(&self, inode: InodeId, chunk: ChunkId, len: u32) {
         let (epoch, replicas) = self.chunk(inode, chunk);
         self.apply(Body::CutChunk { chunk, epoch, len, replicas }).unwrap();
@@ -717,13 +718,13 @@ impl Namenode {
         Some(Box::new(file))
     }
 
-    /// The session has these open no longer.
+    /// Records that the session has closed these inodes.
     fn leave(&self, session: SessionId, inodes: Vec<InodeId>) -> Result<(), WireError> {
         let change = |inode| HolderChange { inode, leave: vec![session], join: Vec::new() };
         self.apply(Body::Holders { changes: inodes.into_iter().map(change).collect() }).map(|_| ())
     }
 
-    /// As a leader to whom the asking session, and nobody else, seems to have everything open.
+    /// Builds the command as a leader would if the requesting session, and no other, had every file open.
     fn command(&self, id: RequestId, acked_below: u64, caller: &Caller, op: Op, placement: Vec<Vec<NodeId>>) -> Body {
         let caller = caller.clone();
         let name = match &op {
@@ -741,7 +742,7 @@ impl Namenode {
         }
     }
 
-    /// The first nodes that are not to be avoided, then the others.
+    /// Places replicas first on the datanodes that are not to be avoided, and then on the others.
     fn place(&self, op: &Op) -> Vec<Vec<NodeId>> {
         let Op::AllocateChunks { count, replication, avoid } = op else { return Vec::new() };
         let (bad, good): (Vec<_>, Vec<_>) = self.nodes.iter().copied().partition(|node| avoid.contains(node));
@@ -789,17 +790,17 @@ pub struct Faults {
     pub append_error: Option<ErrorKind>,
     /// Every append fails at once.
     pub refuse_appends: bool,
-    /// Every appended frame takes so long.
+    /// How long each appended frame takes.
     pub append_takes: Duration,
     /// Frames are acknowledged with the next sync only.
     pub acks_wait_for_sync: bool,
     /// A byte of every frame that is read is wrong.
     pub corrupt_reads: bool,
-    /// So is one of the frames that have these bytes of their chunk.
+    /// Corrupts the frames that contain these chunk offsets when they are read.
     pub corrupt_at: Vec<u32>,
     /// Reads are never answered.
     pub silent_reads: bool,
-    /// A read is answered after so long for each of its bytes.
+    /// How long a read takes for each of its bytes.
     pub read_byte_takes: Duration,
 }
 
@@ -809,7 +810,7 @@ pub struct Datanode {
     pub faults: Mutex<Faults>,
     /// While it is held, frames that arrive wait.
     pub appends: tokio::sync::RwLock<()>,
-    /// Reads that it was asked for: chunk, offset and length.
+    /// The reads that the datanode has received: chunk, offset and length.
     pub reads: Mutex<Vec<(ChunkId, u32, u32)>>,
     /// Requests that carried those reads, and the bytes of the frames in the responses.
     pub read_requests: AtomicU32,
@@ -971,7 +972,7 @@ impl Datanode {
             DataRequest::ReadRanges(chunks) => {
                 self.read(chunks.into_iter().map(|of| (of.chunk, of.ranges)).collect(), true, send).await
             }
-            // It has no files, and QUIC only.
+            // This datanode has no chunk files, and speaks only QUIC.
             DataRequest::Local => {
                 let refusal = WireError::new(ErrorKind::NotSupported, "no other way");
                 send.send(&Err::<LocalDoor, _>(refusal)).await

@@ -1,4 +1,4 @@
-//! Files that are synced again and again, and what is left of them when their writer dies.
+//! Files that are synced repeatedly, and what remains of them when their writer dies.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use rand::{RngExt, SeedableRng};
 use super::fake::{Cluster, Faults};
 use super::{behind, create, pattern, read_elsewhere};
 
-/// Syncs small writes until the file has a journal. The session of its client.
+/// Syncs small writes until the file has a journal. Returns its client's session.
 pub async fn sync_until_journaled(cluster: &Cluster, file: &File) -> SessionId {
     let journaled = async {
         loop {
@@ -24,7 +24,7 @@ pub async fn sync_until_journaled(cluster: &Cluster, file: &File) -> SessionId {
     tokio::time::timeout(Duration::from_secs(20), journaled).await.expect("the file gets no journal")
 }
 
-/// What a new client finds when the session of this one has ended without a word.
+/// What a new client reads after this client's session has ended without being closed.
 async fn left_by(cluster: &Cluster, dfs: Dfs, session: SessionId, inode: InodeId) -> Vec<u8> {
     cluster.namenode.expire(session);
     cluster.roll_forward(inode);
@@ -52,7 +52,7 @@ async fn a_sync_waits_for_no_commit_and_what_it_promised_outlives_the_client() {
         expected.resize(expected.len().max(at + 40), 0);
         expected[at..at + 40].copy_from_slice(&bytes);
     }
-    // Lies over what was promised, and is promised to nobody.
+    // This write covers journaled data, and is not synced itself.
     file.write(50, pattern(5, 40)).await.unwrap();
     assert_eq!(cluster.namenode.attr(file.inode()).size_bytes, 100, "nothing was committed");
     let inode = file.inode();
@@ -103,7 +103,7 @@ async fn a_promise_reaches_the_last_replica_when_the_others_fail_right_behind_it
         let held = survivor.appends.write().await;
         file.write(6000, pattern(2, 50)).await.unwrap();
         let released = async {
-            // Ends the journal, for which what it has promised is committed.
+            // This ends the journal, which commits the journaled data.
             let _ = tokio::time::timeout(Duration::from_millis(200), file.set_size(6050)).await;
             let committed = cluster.namenode.extents(file.inode());
             let promised = committed.iter().find(|extent| extent.file_offset == 5000);
@@ -176,7 +176,7 @@ async fn a_file_with_a_journal_can_be_asked_for_after_changes_of_leaders_though_
         tokio::time::timeout(Duration::from_secs(20), reached).await.expect(otherwise);
     };
     for _ in 0..2 {
-        // With its sender goes the stream.
+        // Dropping the old sender ends the stream.
         recall = cluster.namenode.recalls();
         write_until(&|| cluster.namenode.is_watched(), "the client does not ask to be told").await;
     }
@@ -197,7 +197,7 @@ async fn a_client_that_ends_in_order_leaves_no_journal() {
     assert!(!cluster.namenode.has_journal(inode));
 }
 
-/// Each byte of the file as the last sync promised it, and what it may have become since.
+/// For each byte of the file, its value at the last sync and the values that were written since.
 struct Promised(Vec<Vec<u8>>);
 
 impl Promised {
@@ -208,7 +208,7 @@ impl Promised {
         bytes.iter().zip(&mut self.0[at..]).for_each(|(byte, may_be)| may_be.push(*byte));
     }
 
-    /// What was written last is in the file.
+    /// Records that the latest writes are durable.
     fn settle(&mut self) {
         self.0.iter_mut().for_each(|may_be| drop(may_be.drain(..may_be.len() - 1)));
     }
@@ -216,14 +216,14 @@ impl Promised {
     fn check(&self, synced_len: usize, found: &[u8], seed: u64) {
         assert!((synced_len..=self.0.len()).contains(&found.len()), "seed {seed}: {} bytes", found.len());
         for (at, byte) in found.iter().enumerate() {
-            // What is in front of a write that came through, and was not written itself, is a hole.
+            // An unwritten byte before a write that was stored is a hole.
             assert!(self.0[at].contains(byte) || at >= synced_len && *byte == 0, "seed {seed}: byte {at} is {byte}");
         }
     }
 }
 
-/// Whatever a client does with a file, and whichever datanode fails meanwhile: when it dies, the file has what the last
-/// sync promised, or what was written after it.
+/// Whatever a client does with a file, and whichever datanode fails meanwhile, the file survives the client's death
+/// with the data of the last sync or of later writes.
 #[tokio::test(start_paused = true)]
 async fn whenever_a_client_dies_what_it_had_synced_is_there() {
     let cluster = Cluster::start(5).await;

@@ -1,4 +1,4 @@
-//! What is left of private directories when their client dies, and what its programs are told.
+//! What remains of delegated directories when their client dies, and which errors its programs get.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::fake::Cluster;
 use crate::{ROOT, behind, name, pattern, read_elsewhere};
 
-/// Longer than anything takes that does not wait for what a test holds back.
+/// Longer than any operation that does not wait for something that the test holds back.
 const SOON: Duration = Duration::from_secs(20);
 
 pub async fn private_directory(dfs: &Dfs) -> InodeId {
@@ -54,11 +54,11 @@ async fn bytes_that_took_the_place_of_older_ones_outlive_their_client() {
     let inode = dfs.lookup(&ROOT, directory, &name("cut by name")).await.unwrap().inode;
     dfs.setattr(&ROOT, inode, SetAttr { size_bytes: Some(0), ..SetAttr::default() }, None).await.unwrap();
     write(&dfs, directory, "cut by name", &new).await.unwrap();
-    // Twice within a moment: the bytes that are cut have not been stored either.
+    // Rewrite twice in quick succession, so that the truncated data has not been stored either.
     write(&dfs, directory, "rewritten", &old).await.unwrap();
     write(&dfs, directory, "rewritten", &new).await.unwrap();
 
-    // The names arrive, and no more bytes.
+    // The names reach the leader, but no further data does.
     let held = cluster.namenode.commits.write().await;
     dfs.sync_names().await.unwrap();
     cluster.namenode.expire(cluster.namenode.first_writer());
@@ -101,7 +101,7 @@ async fn a_client_may_make_more_than_the_namenode_lets_it_have_numbers_for() {
     dfs.shutdown().await.unwrap();
 }
 
-/// Does something under ever new names until it is refused: with what, and how often it was not.
+/// Repeats an operation with new names until it fails. Returns the error and the number of successes.
 async fn until_refused(mut attempt: impl AsyncFnMut(String) -> Result<()>) -> (Error, usize) {
     let refused = async {
         let mut number = 0;
@@ -128,12 +128,12 @@ async fn whoever_closes_a_file_is_told_that_there_is_no_room() {
     // So that another chunk is needed.
     cluster.datanodes.iter().for_each(|node| node.faults.lock().fail_append_at = Some(5001));
     cluster.namenode.full.store(true, Ordering::SeqCst);
-    // Nobody knows yet.
+    // The client does not know yet that the cluster is full.
     write(&dfs, directory, "new", &new).await.unwrap();
     let (error, _) = until_refused(async |text| write(&dfs, directory, &text, &new).await).await;
     assert_eq!(error.kind, ErrorKind::NoSpace);
 
-    // By now the first one's bytes are lost, and its writer has gone without a word.
+    // By now the first file's data is lost, and its writer has closed it without an error.
     let renamed = rename(&dfs, directory, "new", "old").await;
     assert_eq!(renamed.map_err(|error| error.kind), Err(ErrorKind::NoSpace));
     cluster.namenode.full.store(false, Ordering::SeqCst);
@@ -205,7 +205,7 @@ async fn everybody_who_waits_for_names_is_told_that_they_are_lost() {
     dfs.sync_names().await.unwrap();
 }
 
-/// A file without a name that was changed, which the namenode does not know, and closed.
+/// Changes and closes an unlinked file. The namenode does not know of the change yet.
 async fn change_without_a_name(dfs: &Dfs, directory: InodeId) {
     let options = MakeOptions { open: Some(OpenMode::WRITE), ..MakeOptions::default() };
     let made = dfs.make(&ROOT, directory, &name("gone"), NewNode::File, 0o644, options).await.unwrap();
@@ -241,7 +241,7 @@ async fn a_change_of_a_file_without_a_name_is_sent_before_the_file_is_gone() {
     let dfs = cluster.client_with(behind()).await;
     let directory = private_directory(&dfs).await;
     change_without_a_name(&dfs, directory).await;
-    // Refused, it would take this with it.
+    // If the leader refused that change, this one would be lost with it.
     let options = MakeOptions::default();
     dfs.make(&ROOT, directory, &name("after"), NewNode::Directory, 0o755, options).await.unwrap();
     let told = async {
@@ -279,7 +279,7 @@ async fn what_is_stored_for_a_snapshot_is_on_disks() {
 
 #[tokio::test(start_paused = true)]
 async fn a_directory_is_shared_when_the_kernel_has_forgotten_its_names_however_often_it_is_asked_for() {
-    // Longer than the leader waits before he asks again.
+    // Longer than the leader waits before it repeats a recall.
     const TERM: Duration = Duration::from_secs(2);
     let cluster = Cluster::start(3).await;
     let recall = cluster.namenode.recalls();

@@ -119,7 +119,7 @@ async fn two_files_agree_with_a_model_of_bytes_and_holes() {
                     assert_eq!(refused.unwrap_err().kind, ErrorKind::InvalidArgument);
                     continue;
                 }
-                // More than there is, but of the file itself, which the copy may lengthen.
+                // Ask for more than the source has, unless it is the same file, which the copy may lengthen.
                 let asked = if one == other { len as u64 } else { range.1 };
                 let done = copy_all(file, &files[other], from as u64, range.0, asked).await;
                 assert_eq!(done, len as u64, "round {round}");
@@ -151,7 +151,7 @@ async fn what_was_written_before_a_punch_does_not_come_back_and_what_is_written_
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client().await;
     let file = create(&dfs, "file").await;
-    // Not stored yet, on its way, and committed: all of it goes.
+    // The hole replaces buffered, uploading and committed data alike.
     file.write(0, pattern(1, 3 << 20)).await.unwrap();
     file.flush().await.unwrap();
     file.write(100_000, pattern(2, 2 << 20)).await.unwrap();
@@ -195,7 +195,7 @@ async fn a_commit_under_way_does_not_bring_back_what_is_punched() {
         let file = file.clone();
         async move { file.fallocate(&ROOT, 0, 50_000, PUNCH).await }
     });
-    // Were it not to wait for the commit, it would be done soon.
+    // If the call did not wait for the commit, it would finish within this time.
     let _ = tokio::time::timeout(Duration::from_millis(300), async {
         while !cluster.namenode.done.lock().contains_key("fallocate") {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -326,7 +326,7 @@ async fn what_another_client_has_cut_off_is_not_copied_as_a_hole() {
     let cluster = Cluster::start(3).await;
     let (dfs, other) = (cluster.client().await, cluster.client().await);
     let theirs = create(&other, "source").await;
-    // More than an open tells of, so that where they are is asked later.
+    // More extents than an open returns, so that the client has to locate them later.
     let len = scattered(&theirs, 2 * RANGE_EXTENTS_MAX).await.len() as u64;
     theirs.set_size(len + (1 << 20)).await.unwrap();
     let source = dfs.open(&ROOT, theirs.inode(), OpenMode::READ).await.unwrap();

@@ -24,7 +24,7 @@ const LEASE: Duration = Duration::from_secs(3);
 
 struct Mount {
     dfs: Dfs,
-    /// `/own`, which is private to the mount.
+    /// `/own`, which is delegated to the mount.
     directory: InodeId,
     recovery: TempDir,
     _owners: Arc<dyn LockOwners>,

@@ -47,7 +47,7 @@ pub const SNAPSHOT: &str = "after-move";
 
 /// The progress of a move.
 pub enum Event {
-    /// A pass has copied the changes of so many inodes.
+    /// A pass has copied the changes of this many inodes.
     Copied(u64),
     /// A pause has ended without a switch, and another will follow.
     Postponed(Error),

@@ -1,16 +1,17 @@
-//! Where frames end in a chunk that is gathered.
+//! Chooses the frame boundaries of a compacted chunk.
 //!
-//! Who reads a byte reads its frame. So what was small in the sources stays small: every frame of a source gives a
-//! frame of its own, as far as a chunk has frames for that. A piece always begins a frame.
+//! Reading one byte costs a read of its whole frame, so small frames should stay small. Each source frame becomes a
+//! frame of its own as long as the chunk's limit on frames allows. A piece always starts a new frame.
 
 use bytes::{Bytes, BytesMut};
 use dfs_proto::limits::{CHUNK_FRAMES_MAX, CHUNK_MAX, FRAME_MAX, GATHER_PIECES_MAX};
 use dfs_proto::{ChunkId, FrameHeader};
 
-/// Filled frames fit whatever the pieces are: each piece has one that is not full, and the full ones hold `FRAME_MAX`.
+/// With full frames, any list of pieces fits: each piece has at most one partial frame, and the others hold `FRAME_MAX`
+/// bytes.
 const _: () = assert!(GATHER_PIECES_MAX as u32 + CHUNK_MAX / FRAME_MAX + 2 < CHUNK_FRAMES_MAX);
 
-/// Bytes that follow each other in a source, and what ends behind them.
+/// Contiguous bytes of a source, and the kind of boundary that follows them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Part {
     pub bytes: Bytes,
@@ -19,24 +20,24 @@ pub struct Part {
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum End {
-    /// The piece.
+    /// The piece ends.
     Piece,
-    /// The source's frame, within a piece.
+    /// A source frame ends inside a piece.
     Frame,
-    /// Only what was read in one go.
+    /// Only the range of one read ends.
     Nothing,
 }
 
 /// Decides where frames end, from lengths alone.
 #[derive(Clone, Debug)]
 struct Framing {
-    /// Frames that have ended.
+    /// The number of finished frames.
     frames: u32,
-    /// Pieces that have not ended.
+    /// The number of unfinished pieces.
     pieces_left: u32,
-    /// Bytes that are in no frame that has ended.
+    /// The bytes that are not in a finished frame.
     bytes_left: u32,
-    /// Of these: taken in, and in the frame that has begun.
+    /// How many of those bytes are in the current frame.
     begun: u32,
 }
 
@@ -45,7 +46,7 @@ impl Framing {
         Framing { frames: 0, pieces_left: pieces, bytes_left: bytes, begun: 0 }
     }
 
-    /// Takes in `len` more bytes with `end` behind them. Gives the lengths of the frames that end there or before.
+    /// Adds `len` bytes, followed by the boundary `end`. Returns the lengths of the frames that this finishes.
     fn take(&mut self, len: u32, end: End) -> Vec<u32> {
         let mut ended = Vec::new();
         self.begun += len;
@@ -73,30 +74,30 @@ impl Framing {
         len
     }
 
-    /// Whether everything still fits after one frame that is not full. From then on, at worst, frames are filled, and
-    /// each piece that is left ends in one that is not.
+    /// Whether the rest of the chunk still fits after one more partial frame. In the worst case, each remaining piece
+    /// then needs full frames and one partial frame.
     fn can_spare_one(&self) -> bool {
         self.frames + self.pieces_left + self.bytes_left / FRAME_MAX + 2 < CHUNK_FRAMES_MAX
     }
 }
 
-/// Makes the frames of a chunk of the parts that it is gathered from.
+/// Builds the frames of a compacted chunk from its parts.
 pub struct Framer {
     chunk: ChunkId,
     framing: Framing,
     /// Where the next frame begins.
     offset: u32,
-    /// Of the frame that has begun.
+    /// The bytes of the current frame.
     begun: BytesMut,
 }
 
 impl Framer {
-    /// For a chunk of so many pieces with `bytes` altogether.
+    /// Starts a chunk that has `pieces` pieces with `bytes` bytes in total.
     pub fn new(chunk: ChunkId, pieces: u32, bytes: u32) -> Framer {
         Framer { chunk, framing: Framing::new(pieces, bytes), offset: 0, begun: BytesMut::new() }
     }
 
-    /// Takes in a part, and adds the frames that end with it to `frames`, with their digests.
+    /// Adds a part, and appends the frames that it finishes to `frames`, with their digests.
     pub fn take(&mut self, part: &Part, frames: &mut Vec<(FrameHeader, Bytes)>) {
         self.begun.extend_from_slice(&part.bytes);
         for len in self.framing.take(part.bytes.len() as u32, part.end) {
@@ -132,7 +133,7 @@ mod tests {
     fn every_source_frame_gives_a_frame_while_there_are_enough() {
         let pieces = [vec![100, FRAME_MAX, 7], vec![1], vec![FRAME_MAX, FRAME_MAX]];
         assert_eq!(framed(&pieces), pieces.concat());
-        // The largest number of pieces that there may be, of two frames each but for the last ones.
+        // Nearly the maximum number of pieces, with two source frames each.
         let pieces = vec![vec![3, 5]; GATHER_PIECES_MAX - 10];
         assert_eq!(framed(&pieces), pieces.concat());
     }
@@ -148,12 +149,12 @@ mod tests {
 
     #[test]
     fn frames_are_filled_when_a_chunk_could_run_out_of_them() {
-        // As many bytes and pieces as there may be, in source frames of 100 bytes.
+        // The maximum number of bytes and pieces, in source frames of 100 bytes.
         let of_piece = CHUNK_MAX / GATHER_PIECES_MAX as u32;
         let piece: Vec<u32> = (0..of_piece).step_by(100).map(|at| 100.min(of_piece - at)).collect();
         let frames = framed(&vec![piece; GATHER_PIECES_MAX]);
         assert!(frames.len() < CHUNK_FRAMES_MAX as usize, "{}", frames.len());
-        // And one large piece of that: the limit is used up before anything is filled.
+        // With one large piece, the small frames use up the limit before any frame is filled.
         let frames = framed(&[vec![64; (CHUNK_MAX / 64) as usize]]);
         assert!((CHUNK_FRAMES_MAX - 4..CHUNK_FRAMES_MAX).contains(&(frames.len() as u32)), "{}", frames.len());
         assert_eq!((frames[0], frames[frames.len() - 2]), (64, FRAME_MAX));

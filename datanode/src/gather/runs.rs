@@ -1,4 +1,5 @@
-//! Which bytes of the sources are read together, and what of the frames that come is used.
+//! Groups the pieces of a compaction into runs that are read together, and cuts the wanted bytes out of the source
+//! frames.
 
 use std::collections::VecDeque;
 
@@ -10,23 +11,23 @@ use dfs_proto::{ChunkId, FrameHeader};
 use super::framing::{End, Part};
 use crate::store::StoreError;
 
-/// How far a run reaches in its source, in bytes: worth a request of its own, and little enough that several may be
-/// under way at once. Runs end at multiples of it, where full frames end as well.
+/// The longest span of a run in its source, in bytes. It is large enough to justify a request, and small enough for
+/// several runs to be in flight. Runs end at multiples of it, which are also boundaries of full frames.
 const RUN_MAX: u32 = 256 << 10;
 
-/// Bytes that nobody wants between two ranges of a run. They are read along: often they lie in the same frame.
+/// The largest gap between two ranges of a run. The gap is read too, since it is often in the same frame.
 const GAP_MAX: u32 = FRAME_MAX;
 
-/// Bytes and ranges that are read, and then written, by one call.
+/// The limits on the bytes and ranges that one call reads, and one call then writes.
 const BATCH_BYTES: u32 = 1 << 20;
 const BATCH_RANGES: usize = 256;
 
-/// Ranges of one source that are read in one go: they ascend and are near each other.
+/// Ranges of one source that are read together. They are in ascending order and close to each other.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Run {
-    /// Counted from 0.
+    /// The index of the source.
     pub source: usize,
-    /// At least one.
+    /// Never empty.
     ranges: VecDeque<Range>,
 }
 
@@ -57,8 +58,9 @@ impl<'a> Runs<'a> {
         Runs { pieces, done: 0 }
     }
 
-    /// The runs for about the next mebibyte of the new chunk, sorted by source and offset; none behind the last piece.
-    /// The pieces of a fragmented file alternate between its sources, so only sorting brings neighbours together.
+    /// The runs for about the next 1 MiB of the new chunk, sorted by source and offset. The result is empty after the
+    /// last piece. The pieces of a fragmented file alternate between its sources, so only sorting brings neighbours
+    /// together.
     pub fn next_batch(&mut self) -> Vec<Run> {
         let (mut ranges, mut bytes) = (Vec::new(), 0);
         while bytes < BATCH_BYTES
@@ -94,35 +96,35 @@ pub fn in_order(mut parts: Vec<Placed>) -> Vec<Part> {
 }
 
 impl Run {
-    /// Where in the source it begins, in bytes.
+    /// The byte offset at which the run starts in its source.
     pub fn offset(&self) -> u32 {
         self.ranges.front().map_or(0, |range| range.start)
     }
 
-    /// From its beginning to its end in the source, in bytes.
+    /// The number of source bytes from the run's start to its end, including gaps.
     pub fn span(&self) -> u32 {
         self.ranges.back().map_or(0, |range| range.end) - self.offset()
     }
 }
 
-/// Cuts what a run wants out of frames of its source. No byte of a frame is used that does not have its digest.
+/// Cuts a run's ranges out of the frames of its source. It verifies each frame before it uses any of its bytes.
 pub struct Cut {
     chunk: ChunkId,
-    /// What is still wanted.
+    /// The ranges that are still missing.
     ranges: VecDeque<Range>,
     parts: Vec<Placed>,
 }
 
 impl Cut {
-    /// `chunk` is the source's.
+    /// `chunk` is the ID of the source chunk.
     pub fn new(chunk: ChunkId, run: &Run) -> Cut {
         Cut { chunk, ranges: run.ranges.clone(), parts: Vec::new() }
     }
 
-    /// Takes the next frame of the source. One that nothing is wanted of is passed over unseen.
+    /// Processes the next frame of the source. A frame without wanted bytes is skipped and not verified.
     ///
     /// # Errors
-    /// `WrongDigest`, or `NotContiguous` if bytes are missing in front of it.
+    /// `WrongDigest`, or `NotContiguous` if wanted bytes before the frame are missing.
     pub fn take(&mut self, frame: &FrameHeader, bytes: &Bytes) -> Result<(), StoreError> {
         let Cut { chunk, ranges, parts } = self;
         if ranges.front().is_none_or(|range| range.start >= frame.end()) {
@@ -139,7 +141,7 @@ impl Cut {
             verified = true;
             let end = range.end.min(frame.end());
             let wanted = (range.start - frame.offset) as usize..(end - frame.offset) as usize;
-            // A copy: a small part must not keep a large batch of frames in memory.
+            // The bytes are copied, so that a small part does not keep a large batch of frames in memory.
             let bytes = Bytes::copy_from_slice(&bytes[wanted]);
             let whole = end == range.end;
             let end_of = if whole && range.ends_piece {
@@ -162,10 +164,10 @@ impl Cut {
         self.ranges.is_empty()
     }
 
-    /// What was wanted, in the order of the source.
+    /// The wanted parts, in the order of the source.
     ///
     /// # Errors
-    /// `Short` if frames are missing behind those that were taken.
+    /// `Short` if the frames ended before the run did.
     pub fn finish(self) -> Result<Vec<Placed>, StoreError> {
         match (self.ranges.front(), self.ranges.back()) {
             (Some(next), Some(last)) => Err(StoreError::Short { chunk: self.chunk, here: next.start, asked: last.end }),
@@ -186,7 +188,7 @@ mod tests {
         Piece { source, offset, len }
     }
 
-    /// A source, and of each range where it starts, where it ends and whether the piece does.
+    /// A source, and for each range its start, its end and whether it ends a piece.
     type Plain = (usize, Vec<(u32, u32, bool)>);
 
     fn batches(pieces: &[Piece]) -> Vec<Vec<Run>> {
@@ -269,7 +271,7 @@ mod tests {
                 let mut placed = Vec::new();
                 for run in batch {
                     prop_assert!(run.span() <= RUN_MAX);
-                    // As they are served: those that overlap the run.
+                    // A datanode serves only the frames that overlap the run.
                     let end = run.offset() + run.span();
                     let overlap = |frame: &FrameHeader| frame.end() > run.offset() && frame.offset < end;
                     let served: Vec<_> = frames.iter().filter(|(frame, _)| overlap(frame)).cloned().collect();
@@ -305,13 +307,13 @@ mod tests {
             frames[at].1 = Bytes::from(vec![9; 100]);
             cut(&run, &frames)
         };
-        // The frames in which pieces lie, and no others.
+        // Only the frames that contain pieces are verified.
         assert!(damaged(0).is_ok() && damaged(2).is_ok());
         assert!(matches!(damaged(1), Err(StoreError::WrongDigest { offset: 100, .. })));
         assert!(matches!(damaged(3), Err(StoreError::WrongDigest { offset: 300, .. })));
         assert!(matches!(cut(&run, &frames[2..]), Err(StoreError::NotContiguous { end: 150, found: 200, .. })));
         assert!(matches!(cut(&run, &frames[..3]), Err(StoreError::Short { here: 320, asked: 340, .. })));
-        // A frame in which bytes were cut off is none.
+        // A truncated frame is rejected.
         let mut cut_off = frames.clone();
         cut_off[1].1.truncate(99);
         assert!(matches!(cut(&run, &cut_off), Err(StoreError::WrongDigest { .. })));

@@ -12,12 +12,13 @@ use tracing::error;
 use super::CALL_DEADLINE;
 use crate::node::Node;
 
-/// A record can be missing because its disk was full or came later, or be older than the end of an upgrade.
+/// A volume's record can be missing because the disk was full or was added later. It can also predate the end of an
+/// upgrade.
 const RENEW_EVERY: Duration = Duration::from_secs(30);
 
 const COMPLAIN_EVERY: Duration = Duration::from_secs(60);
 
-/// What is known of the cluster of one namenode.
+/// The state of the check against one namenode's cluster.
 #[derive(Default)]
 pub struct Check {
     /// The connection on which the check has passed, and when it is due again. A namenode's process serves one forming.
@@ -26,8 +27,8 @@ pub struct Check {
 }
 
 impl Check {
-    /// Returns whether the datanode may obey this namenode. One without a cluster gets heartbeats all the same, so that it
-    /// refuses to form one over the chunks.
+    /// Returns whether the datanode may obey this namenode. A namenode without a cluster still gets heartbeats, so that
+    /// it refuses to form a new cluster over the existing chunks.
     pub async fn run(&mut self, node: &Node, connection: &Connection) -> Result<bool, RpcError> {
         let now = Instant::now();
         if self.passed.as_ref().is_some_and(|(checked, due)| checked.is_same(connection) && now < *due) {

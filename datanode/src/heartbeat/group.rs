@@ -1,8 +1,9 @@
-//! Which namenodes get heartbeats: those of the configuration first, then all that the leader says there are. While no
-//! leader is heard, also those that a follower names: the leader may be one of which this node does not know yet.
+//! Tracks which namenodes get heartbeats: at first the configured ones, and then the members that the leader lists.
+//! While no leader answers, the datanode adds the members that a follower lists, because it may not know the leader
+//! yet.
 //!
-//! What was learnt is kept in `namenodes.toml` beside the identity, so that a datanode finds its cluster again even
-//! after every namenode that its configuration names has been replaced.
+//! The list is stored in `namenodes.toml` beside the identity, so that a datanode finds its cluster even after all the
+//! namenodes in its configuration have been replaced.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -20,7 +21,7 @@ use tracing::{info, warn};
 use crate::config::{Config, NamenodeAddr};
 use crate::node::Node;
 
-/// The leader is asked once in so many heartbeats.
+/// The datanode asks the leader for the members once in this many heartbeats.
 pub const BEATS: u32 = 3;
 
 const FILE: &str = "namenodes.toml";
@@ -72,7 +73,7 @@ fn after(known: &[NamenodeAddr], status: &GroupStatus) -> Option<Vec<NamenodeAdd
     (all.len() <= 2 * NAMENODES_MAX).then_some(all)
 }
 
-/// Asks a namenode who the namenodes are.
+/// Asks a namenode for the members of its group.
 pub async fn ask(node: &Node, connection: &Connection) {
     let reply = call_namenode(connection, &GroupRequest::Show, super::CALL_DEADLINE).await;
     let Ok(GroupReply::Members(status)) = reply else { return };
@@ -95,7 +96,7 @@ pub async fn update(node: &Node, group: GroupId, change: impl FnOnce(&[NamenodeA
     if changed {
         info!(namenodes = members.len(), "namenode membership changed");
         let config = node.config.clone();
-        // It is learnt again after the next start if it cannot be kept.
+        // If saving fails, the datanode learns the list again after its next start.
         let _ = tokio::task::spawn_blocking(move || {
             if let Err(error) = keep(&path(&config), members) {
                 warn!(%error, "cannot save the list of namenodes");
@@ -110,7 +111,7 @@ fn keep(path: &Path, namenodes: Vec<NamenodeAddr>) -> anyhow::Result<()> {
     Ok(small_file::replace(path, text, 0o666)?)
 }
 
-/// Sends heartbeats to all namenodes until `stop`, and to each one more that says so.
+/// Sends heartbeats to all namenodes until `stop`, and then a last one to each that announces the shutdown.
 pub async fn run(node: Arc<Node>, stop: CancellationToken) {
     let mut wanted = node.namenodes.subscribe();
     let mut links = JoinSet::new();

@@ -14,7 +14,7 @@ use super::CALL_DEADLINE;
 use crate::credentials::replace_file;
 use crate::node::Node;
 
-/// A volume can lack the backup's number because it was full or came later.
+/// A volume can lack the backup's number because it was full or was added later.
 const RECORD_EVERY: Duration = Duration::from_secs(30);
 
 /// Reports the remembered backup to the leader, and remembers the leader's newest one instead.
@@ -67,7 +67,7 @@ impl NewestBackup {
         NewestBackup { path, known: known.into(), recorded: None.into() }
     }
 
-    /// If so, the next record is due after `RECORD_EVERY`.
+    /// Whether to write the number to the volumes now. If so, the next write is due after `RECORD_EVERY`.
     fn is_record_due(&self, has_changed: bool) -> bool {
         let mut recorded = self.recorded.lock();
         let is_due = has_changed || recorded.is_none_or(|at| at.elapsed() >= RECORD_EVERY);

@@ -1,3 +1,5 @@
+//! Queues the outcomes of orders until the leader has acknowledged a heartbeat that carried them.
+
 use std::collections::VecDeque;
 
 use dfs_proto::msg::groups::{GROUPS_MAX, GroupId};
@@ -7,26 +9,27 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tracing::warn;
 
-/// Outcomes that wait for a leader to hear of them. When there are more, the oldest are dropped:
-/// digests and repeated orders bring up again what they said.
+/// The most outcomes that wait for a leader. Beyond that the oldest are dropped, which is safe because digests and
+/// repeated orders reveal the same facts again.
 const PENDING_MAX: usize = 4096;
 
-/// Outcomes in one heartbeat: with reasons of ordinary length far below `limits::CONTROL_FRAME_MAX`.
+/// The most outcomes in one heartbeat. With reasons of ordinary length, they stay far below
+/// `limits::CONTROL_FRAME_MAX`.
 const CARRIED_MAX: usize = 512;
 
-/// Of these, with the notes of a journal: each may have 50 KB.
+/// The most outcomes with journal records in one heartbeat. Each can take 50 KB.
 const JOURNALS_CARRIED_MAX: usize = 8;
 
 /// A reason is cut to this many bytes, so that a heartbeat's size is bounded.
 const REASON_MAX: usize = 256;
 
-/// What became of orders, and what was found damaged, until a leader has heard of it.
+/// The results of orders and the reports of damage that no leader has acknowledged yet.
 #[derive(Default)]
 pub struct Outcomes {
     queue: Mutex<Queue>,
     /// Answers that need a request of their own. They are sent once: the leader repeats an unanswered order.
     records: Mutex<Vec<LeftRecords>>,
-    /// The number of the last one that the leader waits for.
+    /// The number of the newest urgent outcome.
     pressing: watch::Sender<u64>,
 }
 
@@ -79,9 +82,9 @@ impl Outcomes {
         }
     }
 
-    /// Waits until there is something to tell that the leader waits for.
+    /// Waits until an urgent outcome is unacknowledged.
     pub async fn pressing(&self) {
-        // It fails only without a sender, and that is here.
+        // This fails only if the sender is dropped, and `self` owns the sender.
         let _ = self.pressing.subscribe().wait_for(|last| *last > self.queue.lock().acknowledged).await;
     }
 
@@ -98,7 +101,7 @@ impl Outcomes {
         (carried.into_iter().map(|(_, outcome)| outcome).collect(), last)
     }
 
-    /// A leader has taken in the outcomes up to this number.
+    /// Records that a leader has received the outcomes up to this number.
     pub fn acknowledged(&self, number: u64) {
         let mut queue = self.queue.lock();
         queue.acknowledged = queue.acknowledged.max(number);
@@ -108,9 +111,9 @@ impl Outcomes {
     }
 }
 
-/// Whether the leader goes on with something when it hears this. Deletions come by the thousand, and nobody waits for them.
-/// What has failed is ordered again as soon as it is told: the second until then keeps a full disk from being tried all the
-/// time.
+/// Whether an outcome is urgent, because the leader's next step depends on it. Deletions come in thousands, and nothing
+/// waits for them. Failures are not urgent either: the leader repeats a failed order at once, so the wait for the next
+/// heartbeat keeps it from retrying a full disk in a tight loop.
 fn is_pressing(outcome: &Outcome) -> bool {
     !matches!(
         outcome,
@@ -183,7 +186,7 @@ mod tests {
         assert_eq!(outcomes.pressing().now_or_never(), None, "it would be ordered again at once");
         outcomes.push(Outcome::Copied { chunk: ChunkId(2), epoch: Epoch(1), len: 5 });
         assert_eq!(outcomes.pressing().now_or_never(), Some(()));
-        // Nothing says that a heartbeat has arrived but its answer.
+        // Only the reply proves that a heartbeat has arrived.
         let (_, carried) = outcomes.pending();
         assert_eq!(outcomes.pressing().now_or_never(), Some(()));
         outcomes.acknowledged(carried);

@@ -7,7 +7,7 @@ use dfs_rpc::{Connection, call_namenode};
 use super::{CALL_DEADLINE, sharing};
 use crate::node::Node;
 
-/// `leader` is that of group 0. A disk that returns later is cleared too.
+/// `leader` is the leader of group 0. A disk that returns later is cleared too.
 pub async fn clear(node: &Node, leader: &Connection) -> anyhow::Result<()> {
     let Ok(_alone) = node.sharing.clearing.try_lock() else { return Ok(()) };
     let has_foreign_replicas = || node.store.digests_of(None) != node.store.digests_of(Some(GroupId::FIRST));

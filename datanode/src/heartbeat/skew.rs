@@ -1,11 +1,12 @@
-//! How far another clock is from ours, by the four time stamps of a request and its answer, as in NTP.
+//! Estimates the offset of a namenode's clock from the four timestamps of a request and its reply, as NTP does.
 
 use std::collections::VecDeque;
 
 use dfs_proto::Timestamp;
 use dfs_proto::msg::node::Skew;
 
-/// Of so many exchanges the one with the shortest round trip is believed: it had the least time to be lopsided.
+/// The number of exchanges that are kept. The one with the shortest round trip is used, because asymmetric delays
+/// distort it least.
 const SAMPLES: usize = 8;
 
 /// The last exchanges with one namenode.
@@ -13,7 +14,8 @@ const SAMPLES: usize = 8;
 pub struct Samples(VecDeque<Skew>);
 
 impl Samples {
-    /// Takes in an exchange: sent and answered by our clock, received and answered by theirs.
+    /// Records an exchange. `sent` and `back` are from the local clock, and `received` and `answered` from the
+    /// namenode's.
     pub fn add(&mut self, sent: Timestamp, received: Timestamp, answered: Timestamp, back: Timestamp) {
         let Some(sample) = measure(sent, received, answered, back) else { return };
         if self.0.len() == SAMPLES {
@@ -22,24 +24,24 @@ impl Samples {
         self.0.push_back(sample);
     }
 
-    /// Our clock minus theirs; `None` before the first exchange.
+    /// The local clock minus the namenode's, or `None` before the first exchange.
     pub fn best(&self) -> Option<Skew> {
-        // Of equal ones the newest: clocks drift.
+        // Among equal samples the newest wins, because clocks drift.
         self.0.iter().rev().min_by_key(|sample| sample.round_trip_ms).copied()
     }
 
-    /// Forgets everything: a clock was set, or another process answers.
+    /// Discards all samples, because a clock was set or the namenode has restarted.
     pub fn clear(&mut self) {
         self.0.clear();
     }
 }
 
-/// `None` if the stamps contradict each other: a clock was set between them.
+/// `None` if the timestamps contradict each other, which means that a clock was set during the exchange.
 fn measure(sent: Timestamp, received: Timestamp, answered: Timestamp, back: Timestamp) -> Option<Skew> {
     let [sent, received, answered, back] = [sent, received, answered, back].map(Timestamp::as_millis);
     let round_trip = back.checked_sub(sent)?.checked_sub(answered.checked_sub(received)?)?;
     let offset = sent.checked_sub(received)?.checked_add(back.checked_sub(answered)?)? / 2;
-    // A millisecond is lost in rounding each stamp.
+    // Rounding can cost each timestamp a millisecond.
     (round_trip >= -2).then(|| Skew { offset_ms: offset, round_trip_ms: round_trip.max(0) as u64 })
 }
 
@@ -64,7 +66,7 @@ mod tests {
     fn the_quickest_exchange_is_believed_and_old_ones_are_forgotten() {
         let mut samples = Samples::default();
         assert_eq!(samples.best(), None);
-        // All 400 ms were on the way there: off by half of it.
+        // The request took all 400 ms, so the estimate is off by half of that.
         samples.add(at(0), at(400), at(400), at(400));
         assert_eq!(samples.best().unwrap().offset_ms, -200);
         samples.add(at(1000), at(1002), at(1002), at(1004));

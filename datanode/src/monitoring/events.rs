@@ -1,4 +1,4 @@
-//! What the datanode measures as it works.
+//! The metrics that the datanode updates as it works.
 
 use std::sync::LazyLock;
 use std::time::Duration;

@@ -1,10 +1,9 @@
-//! One append stream: frames come in, are verified and written here, and go on down the chain.
+//! Serves one append stream: receives frames, verifies and writes them, and forwards them down the chain.
 //!
-//! Four things happen at once, each a future: frames are taken in (`intake`), written (`write_local`), passed
-//! on with the answers coming back (`Downstream::run`), and what holds for this node and all behind it is
-//! told upstream (the loop in `pump`). They share two queues and a window of bytes: a frame holds its
-//! part of the window until it is both written and passed on, so that a slow disk or a slow neighbour
-//! makes the sender wait instead of filling memory.
+//! Four futures run concurrently. `intake` receives frames, `write_local` writes them, `Downstream::run` forwards them
+//! and receives acknowledgements, and the loop in `pump` acknowledges upstream what this datanode and all later ones
+//! have done. They share two queues and a window of bytes. A frame holds its part of the window until it has been both
+//! written and forwarded, so a slow disk or a slow neighbour makes the sender wait instead of filling memory.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -31,7 +30,7 @@ use crate::node::Node;
 use crate::queues::Client;
 use crate::store::{OpenChunk, StoreError, SyncPace};
 
-/// Items in each queue. Syncs count as well, and make the sender wait when the queue is full of them.
+/// The capacity of each queue. Syncs count as items, so a queue full of syncs also makes the sender wait.
 const QUEUE_ITEMS: usize = WINDOW_FRAMES;
 
 /// Jobs of one stream in flight, so that the disk has the next write when it finishes one.
@@ -40,21 +39,21 @@ const JOBS_MAX: u32 = 2;
 /// How long after their arrival frames may wait for the next node to verify them (`backlog`).
 const VOUCH_PATIENCE: Duration = Duration::from_millis(250);
 
-/// For opening the chunk, and for a batch of frames, on this node's disk. The chain allows its nodes more the more
-/// of them lie behind, so that the one nearest to the trouble speaks up first and names it.
+/// The deadline for opening the chunk, or for writing a batch of frames, on the local disk. Datanodes earlier in the
+/// chain allow more time, so that the one nearest to a fault times out first and identifies it.
 pub const WRITE_DEADLINE: Duration = Duration::from_secs(4);
 
-/// Bytes that are synced in so long need not be acknowledged before.
+/// If a write and its sync finish within this time, the write needs no separate acknowledgement.
 const QUICK: Duration = Duration::from_millis(200);
 
-/// A disk that takes so many bytes a second of a stream gets long jobs. The page cache does not count: it is quick until it
-/// is full.
+/// A disk that writes a stream at this many bytes per second gets long jobs. Writes to the page cache do not count,
+/// because it is fast only until it is full.
 const QUICK_DISK_RATE: f64 = 20e6;
 
-/// As `WRITE_DEADLINE`, where the disk has to sync.
+/// As `WRITE_DEADLINE`, for a sync.
 pub const SYNC_DEADLINE: Duration = Duration::from_secs(10);
 
-/// For an event to find room in the stream's buffer.
+/// The deadline for queuing an event in the stream's send buffer.
 const EVENT_DEADLINE: Duration = Duration::from_secs(5);
 
 pub struct Request {
@@ -63,11 +62,11 @@ pub struct Request {
     pub epoch: Epoch,
     pub capability: Capability,
     pub chain: Vec<ReplicaAt>,
-    /// How many nodes sync when they are asked, from this one on; 0 makes the replica here a late one.
+    /// The number of datanodes, starting with this one, that sync on request. With 0, this replica is synced lazily.
     pub prompt: u8,
 }
 
-/// Why a stream is over, and on whose account.
+/// Why a stream failed, and which datanode is at fault.
 #[derive(Debug)]
 pub struct Failure {
     pub node: NodeId,
@@ -104,8 +103,8 @@ async fn run(
     let overload = || WireError::new(ErrorKind::Unavailable, "too many concurrent append streams");
     let _place = node.append_streams.try_acquire().map_err(|_| here(overload()))?;
 
-    // Not the first error of the two: a chunk that is made although the chain cannot be opened must still
-    // get its end of stream.
+    // This does not return at the first error. If the chunk is created but the chain cannot be opened, the chunk must
+    // still be told that its stream has ended.
     let (local, downstream) = tokio::join!(open_local(node, &request), Downstream::open(node, &request));
     let (local, downstream) = (local?, downstream?);
     tell(node, send, &AppendEvent::Ready).await?;
@@ -142,7 +141,7 @@ async fn pump(
     let mut told = (0, 0, 0);
     loop {
         let done = tokio::select! {
-            // What has been reached is told before more is done.
+            // Acknowledge progress before doing more work.
             biased;
             () = progress.moved.notified() => None,
             () = node.leaving.cancelled() => {
@@ -157,7 +156,7 @@ async fn pump(
         };
         let holds = progress.holds(&local.0);
         if holds != told {
-            // The work rests while this is sent: an upstream that takes no answers gets no service.
+            // The work pauses during this send, so an upstream peer that reads no acknowledgements is not served.
             tell(node, send, &AppendEvent::Ack { written: holds.0, synced: holds.1 }).await?;
             told = holds;
         }
@@ -167,11 +166,11 @@ async fn pump(
     }
 }
 
-/// What has been reached here, and behind this node in the chain.
+/// The progress of this datanode and of the rest of the chain.
 #[derive(Default)]
 pub struct Progress {
     written: AtomicU32,
-    /// Counts answered syncs: each is acknowledged, also one that had nothing to do.
+    /// The number of completed syncs. Each is acknowledged, even if it had nothing to write.
     syncs: AtomicU32,
     pub behind_written: AtomicU32,
     pub behind_synced: AtomicU32,
@@ -180,18 +179,18 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Bytes written and bytes synced on this node and every one behind it, as far as they are not late, and the syncs
-    /// answered.
+    /// Returns the bytes written on this and all later datanodes, the bytes synced on those that do not sync lazily,
+    /// and the number of completed syncs.
     fn holds(&self, open: &OpenChunk) -> (u32, u32, u32) {
         let written = self.written.load(Ordering::Acquire).min(self.behind_written.load(Ordering::Acquire));
-        // Nobody waits for the disk of a late replica.
+        // The writer does not wait for the sync of a lazily synced replica.
         let synced = if open.is_late() { written } else { open.synced() };
         let synced = synced.min(self.behind_synced.load(Ordering::Acquire));
         (written, synced.min(written), self.syncs.load(Ordering::Acquire))
     }
 }
 
-/// The chunk as opened here; its stream ends when this is dropped, however that comes about.
+/// The locally open chunk. Dropping it ends the chunk's stream on every exit path.
 struct Local(Arc<OpenChunk>);
 
 impl Drop for Local {
@@ -207,7 +206,7 @@ async fn open_local(node: &Arc<Node>, request: &Request) -> Result<Local, Failur
     disk(node.id(), WRITE_DEADLINE, open).await
 }
 
-/// Takes items off the wire and puts each into both queues.
+/// Receives items from the stream and puts each into both queues.
 async fn intake(
     node: &Arc<Node>,
     recv: RecvStream,
@@ -216,7 +215,7 @@ async fn intake(
 ) -> Result<(), Failure> {
     let mut intake = Intake::new(recv, Window::new(node.append_spare.clone()));
     while let Some(item) = intake.next().await.map_err(|error| Failure { node: node.id(), error })? {
-        // A queue that is closed belongs to a part that has failed and says why itself.
+        // A closed queue means that its consumer has failed, and the consumer reports the reason itself.
         if let Some(to_chain) = &to_chain {
             let _ = to_chain.send(item.clone()).await;
         }
@@ -225,18 +224,18 @@ async fn intake(
     Ok(())
 }
 
-/// A job that a disk thread has.
+/// A job that is running on a disk thread.
 struct Running<'a> {
     job: Job,
-    /// Gives the chunk's length after the job.
+    /// Yields the chunk's length after the job.
     work: BoxFuture<'static, Result<Result<u32, StoreError>, StoreError>>,
-    /// The same before the job's sync.
+    /// Yields the same length earlier, before the job's sync.
     written: oneshot::Receiver<u32>,
     _places: [Option<SemaphorePermit<'a>>; 2],
 }
 
-/// Verifies and writes what is queued, as much at once as is there, and syncs once for all syncs in it. A sync behind
-/// its bytes is one job with them for the disk's thread, and answered once. Long jobs without a sync overlap, and all
+/// Verifies and writes the queued frames in batches, with one sync for all sync requests in a batch. A sync is in the
+/// same disk job as the bytes before it, and one acknowledgement covers both. Long jobs without a sync overlap, and all
 /// others run alone.
 async fn write_local(
     node: &Arc<Node>,
@@ -260,7 +259,8 @@ async fn write_local(
             };
             let job = backlog.next_job(verified, is_disk_quick.load(Ordering::Relaxed));
             let frames: Vec<_> = job.frames.iter().flat_map(|item| item.iter()).collect();
-            // By lengths and not by the sender's offsets, so that two jobs never get the same range.
+            // The range comes from the lengths and not from the sender's offsets, so that two jobs never get the same
+            // range.
             let (start, len) = (end, frames.iter().map(|(frame, _)| frame.len).sum::<u32>());
             end = end.saturating_add(len);
             if job.syncs > 0 && (1..STREAMED_MIN as u32).contains(&(end - std::mem::replace(&mut last_sync, end))) {
@@ -325,7 +325,7 @@ async fn finish_jobs(
             node.meter.wrote((end - before).into(), began);
             if local.0.is_due_early() && early.as_ref().is_none_or(JoinHandle::is_finished) {
                 let (store, open) = (node.store.clone(), local.0.clone());
-                // The next sync reports an error of this one.
+                // If this sync fails, the next one reports the error.
                 early = Some(tokio::task::spawn_blocking(move || drop(store.sync_open(&open))));
             }
         } else if !local.0.is_late() {
@@ -336,14 +336,14 @@ async fn finish_jobs(
         progress.moved.notify_one();
     }
     if let Some(sync) = early {
-        // What belongs to a stream ends with it.
+        // The early sync must not outlive its stream.
         let _ = tokio::time::timeout(SYNC_DEADLINE, sync).await;
     }
     Ok(())
 }
 
-/// Fills the backlog until its first item is due. Returns up to where the next node has verified the chunk, or `None` at
-/// the end of the stream.
+/// Fills the backlog until its first item is due. Returns the offset up to which the next datanode has verified the
+/// chunk, or `None` at the end of the stream.
 async fn await_job(
     backlog: &mut Backlog,
     queue: &mut mpsc::Receiver<Item>,
@@ -374,8 +374,8 @@ async fn await_job(
     }
 }
 
-/// Waits for work that writes and may then sync. Where the sync is slow, what is written is acknowledged before it:
-/// whoever waits for that has less patience.
+/// Waits for a job that writes and may then sync. If the sync is slow, the write is acknowledged first, because the
+/// peer's deadline for a write is shorter.
 async fn in_two_steps(
     node: NodeId,
     work: impl Future<Output = Result<Result<u32, StoreError>, StoreError>>,
@@ -393,7 +393,7 @@ async fn in_two_steps(
     disk(node, SYNC_DEADLINE, work).await
 }
 
-/// Waits for the disk, but not for ever.
+/// Waits for the disk, with a deadline.
 async fn disk<T>(
     node: NodeId,
     deadline: Duration,
@@ -419,7 +419,7 @@ mod tests {
 
     const HERE: NodeId = NodeId(1);
 
-    /// Work that has written 7 bytes at once and takes so long in all.
+    /// Runs a job that writes 7 bytes at once and lasts for `takes` in total.
     async fn steps(takes: Duration, progress: &Progress) -> Result<u32, ErrorKind> {
         let (wrote, written) = oneshot::channel();
         wrote.send(7).unwrap();

@@ -1,18 +1,19 @@
-//! What has arrived on an append stream and is not written yet, and which of it is next. Decides and does no IO.
+//! Holds the received but unwritten items of an append stream, and chooses the next disk job. It does no I/O.
 //!
-//! The next node of a chain gets its bytes out of the very memory that this one writes from. What it has acknowledged is
-//! thereby verified, and need not be hashed here again. So in a stream, a node stays a step behind the next one. It hashes
-//! short writes and the last bytes before a sync itself, because the writer is waiting for those.
+//! A datanode forwards frames from the same memory that it writes them from. Frames that the next datanode has
+//! acknowledged are therefore verified, and need not be hashed again here, so a streaming datanode stays one step
+//! behind the next one. It hashes short writes and the last bytes before a sync itself, because the writer is waiting
+//! for those.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::intake::{Frames, Item};
 
-/// Bytes of one job for the disk: as much as keeps its thread busy for about a millisecond.
+/// The size of one disk job, which keeps its thread busy for about a millisecond.
 const JOB_BYTES: usize = 1 << 20;
 
-/// The same where more than that waits for a quick disk, which has nothing to do between two jobs.
+/// The size of a job when more data is waiting for a fast disk, which would be idle between two jobs.
 const JOB_BYTES_LONG: usize = 4 << 20;
 
 /// Frames of at least this many bytes are part of a stream.
@@ -28,7 +29,7 @@ pub struct Backlog {
     items: VecDeque<Item>,
 }
 
-/// Frames to write, and how many syncs one behind them answers.
+/// Frames to write, and the number of sync requests that one sync after them satisfies.
 #[derive(Default)]
 pub struct Job {
     pub frames: Vec<Arc<Frames>>,
@@ -44,8 +45,8 @@ impl Backlog {
         self.items.push_back(item);
     }
 
-    /// The first frames, if they can wait for the next node: more than a job's worth precedes any sync, or they are
-    /// part of a stream that has not stopped for one.
+    /// The first frames, if they can wait for the next datanode to verify them. They can if more than one job's bytes
+    /// precede the first sync, or if they are part of a stream that is not waiting for a sync.
     pub fn unhurried(&self) -> Option<&Frames> {
         let mut bytes = 0;
         let is_long = self.before_sync().any(|frames| {
@@ -63,10 +64,10 @@ impl Backlog {
         })
     }
 
-    /// Takes at least the first item. `verified`: up to where in the chunk the next node has acknowledged.
+    /// Takes at least the first item. `verified` is the chunk offset up to which the next datanode has acknowledged.
     pub fn next_job(&mut self, verified: u32, is_disk_quick: bool) -> Job {
-        // Up to where a job without hurry goes. It has no sync: the node in front may be waiting to hear of its frames, and
-        // would only begin its own sync when this one is over.
+        // The end of a job that is not urgent. Such a job has no sync: the previous datanode may be waiting for the
+        // acknowledgement of these frames, and would start its own sync only after this one.
         let reach = self.unhurried().map(|first| if first.end() <= verified { verified } else { u32::MAX });
         let most = if reach.is_some() && is_disk_quick { JOB_BYTES_LONG } else { JOB_BYTES };
         let belongs = |item: &Item, syncs: u32| match item {
@@ -97,7 +98,7 @@ mod tests {
     const SYNC: u32 = 0;
     const MIB: u32 = 1 << 20;
 
-    /// Of items with so many bytes.
+    /// A backlog of items with these lengths.
     fn backlog(lens: &[u32]) -> Backlog {
         let mut end = 0;
         let item = |&len| {

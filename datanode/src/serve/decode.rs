@@ -19,10 +19,10 @@ use crate::monitoring::events;
 use crate::node::Node;
 use crate::stripe::{self, Lookup, Members, WINDOW};
 
-/// A client that takes nothing for this long loses its place.
+/// A client that reads nothing for this long loses its decoding slot.
 const SEND_DEADLINE: Duration = Duration::from_secs(30);
 
-/// How long a request waits for a place. The client then asks another datanode.
+/// How long a request waits for a decoding slot. The client then asks another datanode.
 const QUEUE_DEADLINE: Duration = Duration::from_secs(10);
 
 pub struct Request {

@@ -19,32 +19,32 @@ use tracing::{Instrument, debug, info};
 
 const TICKET: Duration = Duration::from_secs(LOCAL_TICKET_S);
 
-/// Tickets that are good at one time. A client asks for one when it first comes.
+/// The most tickets that are valid at one time. A client asks for one before it connects.
 const TICKETS_MAX: usize = 1024;
 
-/// Until a descriptor is free again, for example.
+/// The pause after a failed accept, for example until a file descriptor is free again.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// The Unix socket's name, and the tickets issued for it.
 pub struct Door {
-    /// Of the Unix socket.
+    /// The name of the Unix socket.
     pub name: String,
     tickets: Tickets<Connection>,
 }
 
 impl Door {
-    /// Draws a name that nobody can have taken before.
+    /// Chooses a random socket name, so that no other process can have bound it first.
     pub fn new() -> Door {
         Door { name: format!("dfs-{:032x}", rand::random::<u128>()), tickets: Tickets::default() }
     }
 
-    /// Lets the peer of a connection, whose certificate is known, come in by the door.
+    /// Issues a ticket for the Unix socket to the authenticated peer of a connection.
     pub fn admit(&self, connection: &Connection, now: Instant) -> Result<LocalDoor, WireError> {
         Ok(LocalDoor { name: self.name.clone(), ticket: self.tickets.give(connection.clone(), now)? })
     }
 }
 
-/// What proves for whom somebody comes in.
+/// The issued tickets, each with its owner.
 struct Tickets<T>(Mutex<HashMap<[u8; 32], (T, Instant)>>);
 
 impl<T> Tickets<T> {
@@ -59,7 +59,7 @@ impl<T> Tickets<T> {
         Ok(ticket)
     }
 
-    /// Whose ticket it is. It is good once.
+    /// Returns the ticket's owner. A ticket is valid only once.
     fn redeem(&self, ticket: &[u8; 32], now: Instant) -> Option<T> {
         let (holder, given) = self.0.lock().remove(ticket)?;
         (now.duration_since(given) < TICKET).then_some(holder)
@@ -72,23 +72,24 @@ impl<T> Default for Tickets<T> {
     }
 }
 
-/// How many may be there at once.
+/// The limits on concurrent local connections.
 pub struct Room {
-    /// Who has shown a ticket. Who finds no place takes QUIC.
+    /// The limit for connections that have presented a ticket. A client that gets no slot uses QUIC.
     pub places: usize,
-    /// Whose ticket has not come. Anybody can be one: places are for those who have shown theirs.
+    /// The limit for connections that have not presented a ticket yet. Any process can open those, so they must not use
+    /// up `places`.
     pub strangers: usize,
 }
 
-/// Somebody who has shown no ticket yet. Dropped, it makes way for another.
+/// A connection that has not presented a ticket yet. Dropping it frees its slot.
 pub struct Stranger {
     _among_strangers: OwnedSemaphorePermit,
     places: Arc<Semaphore>,
 }
 
 impl Stranger {
-    /// A place, free again when it is dropped, and the connection that the ticket was given to. `None` if the ticket is
-    /// not good, or no place is free.
+    /// Redeems a ticket. Returns a slot, which is freed on drop, and the connection on which the ticket was issued.
+    /// Returns `None` if the ticket is invalid or no slot is free.
     pub fn enter(self, door: &Door, ticket: &[u8; 32]) -> Option<(OwnedSemaphorePermit, Connection)> {
         let Some(connection) = door.tickets.redeem(ticket, Instant::now()) else {
             debug!("connection rejected: missing or invalid ticket");
@@ -104,7 +105,7 @@ impl Stranger {
     }
 }
 
-/// Has everybody who comes received until `stop`; those who are there then get `drain` to finish.
+/// Accepts and serves connections until `stop`. Open connections then get `drain` to finish.
 pub async fn keep<F>(
     listener: LocalListener,
     room: Room,

@@ -1,4 +1,4 @@
-//! The rest of the chain, as seen from one node in it.
+//! Forwards an append stream to the rest of the chain, and receives its acknowledgements.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -18,19 +18,19 @@ use super::intake::{Frames, Item};
 use crate::node::{Node, data_target};
 use crate::store::StoreError;
 
-/// What each node of the chain is allowed on top of the one behind it.
+/// The extra time that each datanode in the chain gets, compared with the next one.
 const HOP_DEADLINE: Duration = Duration::from_secs(1);
 
-/// For dialling the next node: what `dfs_rpc` allows a handshake.
+/// The deadline for connecting to the next datanode. It equals the handshake deadline of `dfs_rpc`.
 const DIAL_DEADLINE: Duration = Duration::from_secs(3);
 
-/// How often it is looked whether the chain owes an answer for too long.
+/// How often the datanode checks for an overdue acknowledgement.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// After sending failed: for the event that tells why, which is on its way against the stream.
+/// After a send has failed, how long to wait for the event with the reason, which may be on its way upstream.
 const REASON_DEADLINE: Duration = Duration::from_secs(1);
 
-/// With so many items, or so many bytes, no more is passed on by the same call and within its deadline.
+/// The limits on the items and bytes that one call forwards within one deadline.
 const FORWARD_ITEMS: usize = 32;
 const FORWARD_BYTES: usize = 512 << 10;
 
@@ -39,20 +39,20 @@ const ENDED_EARLY: &str = "the stream ended before everything was acknowledged";
 pub struct Downstream {
     chunk: ChunkId,
     here: NodeId,
-    /// The next node; failures without a better name are its.
+    /// The next datanode. It gets the blame for a failure that names no other datanode.
     next: NodeId,
     send: SendStream,
     recv: RecvStream,
-    /// On top of what a disk is allowed.
+    /// The time that the chain gets in addition to the disk's deadline.
     allowance: Duration,
 }
 
-/// What was passed on and is not answered yet.
+/// The data that has been forwarded and not yet acknowledged.
 #[derive(Default)]
 struct Owed {
     written: AtomicU32,
     synced: AtomicU32,
-    /// Those that are gone have been written here, and so were right.
+    /// Frames that have been dropped were written locally, and were therefore valid.
     frames: Mutex<VecDeque<Weak<Frames>>>,
 }
 
@@ -64,8 +64,8 @@ impl Owed {
         all.push_back(Arc::downgrade(frames));
     }
 
-    /// Wrong bytes are on the account of the first node that had them, and this one may not have looked yet. To do so takes
-    /// some milliseconds, once in a stream's life.
+    /// Blames corrupt bytes on the first datanode that had them. This datanode may not have verified them yet, so it
+    /// does that now. That takes a few milliseconds, at most once per stream.
     fn blame(&self, failure: Failure, chunk: ChunkId, here: NodeId) -> Failure {
         if failure.error.kind != ErrorKind::Malformed {
             return failure;
@@ -79,7 +79,7 @@ impl Owed {
 }
 
 impl Downstream {
-    /// Opens the chunk on every node behind this one; `None` at the end of the chain.
+    /// Opens the chunk on all later datanodes. Returns `None` at the end of the chain.
     pub async fn open(node: &Arc<Node>, request: &Request) -> Result<Option<Downstream>, Failure> {
         let Some((next, behind)) = request.chain.split_first() else { return Ok(None) };
         let allowance = HOP_DEADLINE * request.chain.len() as u32;
@@ -111,8 +111,8 @@ impl Downstream {
                 error: WireError::new(ErrorKind::Malformed, "received an acknowledgement before the stream was ready"),
             }),
             Err(error) => {
-                // A node that took so long is dead as far as anyone can tell: the next attempt dials anew.
-                // Nor is an address kept that only a client has told, and that nobody answers at.
+                // A datanode that timed out is probably dead, so the next attempt reconnects. The pool must also not
+                // keep an unreachable address that only a client has supplied.
                 if matches!(error, RpcError::Timeout(_) | RpcError::Unreachable { .. }) {
                     node.pool.forget(&target);
                 }
@@ -121,14 +121,14 @@ impl Downstream {
         }
     }
 
-    /// Passes on what is queued and takes in the answers, until both have ended.
+    /// Forwards the queued items and receives the acknowledgements, until both directions have ended.
     pub async fn run(self, queue: mpsc::Receiver<Item>, progress: &Progress) -> Result<(), Failure> {
         let Downstream { chunk, here, next, send, recv, allowance } = self;
         let owed = Owed::default();
         tokio::try_join!(
             async {
                 let Err(error) = forward(send, queue, &owed, allowance).await else { return Ok(()) };
-                // A node that fails stops the stream and says who is to blame: let that arrive first.
+                // A failing datanode stops the stream and reports who is at fault. Wait for that report first.
                 tokio::time::sleep(REASON_DEADLINE).await;
                 Err(Failure { node: next, error: error.to_wire() })
             },
@@ -167,14 +167,14 @@ async fn forward(
         tokio::time::timeout(deadline, send.send_raw_all(&mut pieces))
             .await
             .unwrap_or(Err(RpcError::Timeout(deadline.as_millis())))?;
-        // Only here do the frames give back their part of the window.
+        // The frames release their part of the window only here.
         drop(items);
     }
     send.finish();
     Ok(())
 }
 
-/// Waits for an item, and takes along those behind it that one call has room for.
+/// Waits for an item, and adds as many queued items as fit into one call.
 async fn next_batch(queue: &mut mpsc::Receiver<Item>) -> Option<Vec<Item>> {
     let bytes = |item: &Item| match item {
         Item::Frames(frames) => frames.bytes.len(),
@@ -190,7 +190,7 @@ async fn next_batch(queue: &mut mpsc::Receiver<Item>) -> Option<Vec<Item>> {
     Some(items)
 }
 
-/// Takes in what the chain acknowledges, and fails when it owes an answer for too long.
+/// Receives the chain's acknowledgements, and fails if one is overdue.
 async fn acks(
     next: NodeId,
     mut recv: RecvStream,
@@ -237,7 +237,7 @@ async fn acks(
     }
 }
 
-/// Receives one event. Owns the stream, so that it can be waited for piecewise without losing bytes.
+/// Receives one event. The future owns the stream, so that it can be polled across timeouts without losing bytes.
 async fn receive(mut recv: RecvStream) -> (RecvStream, Result<Option<AppendEvent>, RpcError>) {
     let event = recv.recv_optional().await;
     (recv, event)

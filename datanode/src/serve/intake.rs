@@ -1,4 +1,4 @@
-//! Takes the items of an append stream off the wire (PROTOCOL.md, section 4), as far as its window has room for them.
+//! Receives the items of an append stream (PROTOCOL.md, section 4), as far as its window has space for them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,13 +13,14 @@ use tokio::time::{Instant, timeout};
 
 use super::window::{Room, Window};
 
-/// A writer that sends nothing for so long has to seal the chunk and open another. As long as a capability lives.
+/// A writer that is idle for this long must seal the chunk and open another. This equals the lifetime of a capability.
 const IDLE_DEADLINE: Duration = Duration::from_secs(600);
 
-/// For each part of an item that has begun.
+/// The deadline for each part of an item, once the item has begun.
 const ITEM_DEADLINE: Duration = Duration::from_secs(30);
 
-/// Of an item whose bytes take longer, the frames go on as they come: a writer behind a slow link has to see progress.
+/// If an item takes longer than this to arrive, its frames are passed on one at a time, so that a writer on a slow link
+/// sees progress.
 const GATHER: Duration = Duration::from_millis(250);
 
 /// One item on its way through this node.
@@ -29,7 +30,7 @@ pub enum Item {
     Sync,
 }
 
-/// One or more frames that follow each other. Nothing of them is verified.
+/// One or more contiguous frames, not yet verified.
 pub struct Frames {
     pub headers: Vec<FrameHeader>,
     pub bytes: Bytes,
@@ -38,7 +39,7 @@ pub struct Frames {
 }
 
 impl Frames {
-    /// Where they end in the chunk.
+    /// The chunk offset at which the frames end.
     pub fn end(&self) -> u32 {
         self.headers.last().map_or(0, FrameHeader::end)
     }
@@ -59,7 +60,7 @@ impl Frames {
 pub struct Intake {
     recv: RecvStream,
     window: Window,
-    /// What is left of a slow item.
+    /// The headers of a slow item's remaining frames.
     announced: std::vec::IntoIter<FrameHeader>,
 }
 
@@ -68,8 +69,8 @@ impl Intake {
         Intake { recv, window, announced: Vec::new().into_iter() }
     }
 
-    /// The next item, or the next part of a slow one; `None` at the end of the stream. Cannot be broken off and taken up
-    /// again.
+    /// The next item, or the next part of a slow one. Returns `None` at the end of the stream. This method is not
+    /// cancellation-safe.
     pub async fn next(&mut self) -> Result<Option<Item>, WireError> {
         let headers = match self.announced.next() {
             Some(header) => vec![header],
@@ -115,7 +116,7 @@ impl Intake {
         Ok(headers)
     }
 
-    /// Receives the bytes of these frames, or of the first of them, to where a disk can take them from.
+    /// Receives the bytes of these frames, or of a prefix of them, into a buffer that is aligned for direct writes.
     async fn sent(&mut self, mut headers: Vec<FrameHeader>) -> Result<(Bytes, Vec<FrameHeader>), RpcError> {
         let (mut buffer, began) = (Buffer::with_capacity(len_of(&headers) as usize), Instant::now());
         for here in 0..headers.len() {

@@ -1,6 +1,8 @@
-//! Who is on this machine comes in by a door of its own. Clients get chunk files instead of bytes, with the same check
-//! of permission, and verify frames as they do with what comes over the network. And whoever sends bulk bytes, or wants
-//! some, has the streams of the data plane without a network below them.
+//! Serves peers on the same machine through a Unix socket.
+//!
+//! A client can get a chunk's file descriptor instead of its bytes. The permission check is the same, and the client
+//! verifies the frames as it does for a network read. A peer can also open streams of the data plane that bypass the
+//! network.
 
 use std::fs::File;
 use std::sync::Arc;
@@ -17,23 +19,23 @@ use super::door::{self, Room, Stranger};
 use crate::monitoring::events;
 use crate::node::Node;
 
-/// One for each client on this machine, and one for each stream.
+/// Each client on this machine takes one slot, and so does each stream.
 const ROOM: Room = Room { places: 1024, strangers: 64 };
 
-/// Bytes of a `LocalHello`, and some to spare.
+/// The size of a `LocalHello`, with a margin.
 const HELLO_MAX: usize = 256;
 
-/// From the connection to its ticket.
+/// The time from connecting until the ticket must have arrived.
 const HELLO_DEADLINE: Duration = Duration::from_secs(2);
 
-/// A client that takes nothing for so long is given up.
+/// A client that reads nothing for this long is disconnected.
 const SEND_DEADLINE: Duration = Duration::from_secs(10);
 
-/// A client that wants nothing for so long may come again.
+/// A client that is idle for this long is disconnected. It can reconnect.
 const IDLE_DEADLINE: Duration = Duration::from_secs(600);
 
-/// Serves who is on this machine until `stop`; streams that run then get `drain` to finish. A node that cannot listen
-/// goes on without.
+/// Serves local peers until `stop`. Running streams then get `drain` to finish. If the datanode cannot listen, it runs
+/// without the socket.
 pub async fn run(service: Arc<DataService>, stop: CancellationToken, drain: Duration) {
     let listener = match LocalListener::bind(&service.node.door.name) {
         Ok(listener) => listener,
@@ -47,7 +49,7 @@ pub async fn run(service: Arc<DataService>, stop: CancellationToken, drain: Dura
     door::keep(listener, ROOM, receive, stop, drain).instrument(info_span!("local")).await;
 }
 
-/// Asks for the ticket, and gives what is wanted.
+/// Checks the peer's ticket, and then serves the use that it asks for.
 async fn receive(
     service: Arc<DataService>,
     mut stream: LocalStream,
@@ -78,7 +80,7 @@ async fn serve_files(node: &Arc<Node>, peer: PeerIdentity, mut stream: LocalStre
         let request: LocalOpen = within(IDLE_DEADLINE, stream.recv()).await?;
         let began = tokio::time::Instant::now();
         let answer = open(node, &peer, &request).await;
-        // A refusal is no failure: it tells the client to read an open chunk through the datanode.
+        // A refusal does not count as a failure: it tells the client to read an open chunk through the datanode.
         events::finished(&events::LOCAL_OPEN, request.chunk, began.elapsed(), false);
         within(SEND_DEADLINE, send(&mut stream, answer)).await?;
     }

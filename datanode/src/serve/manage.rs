@@ -1,4 +1,4 @@
-//! What administrators ask of this node alone.
+//! Serves the requests that administrators send directly to this datanode.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -115,7 +115,7 @@ async fn added(node: &Arc<Node>, dir: PathBuf, replaces: bool) -> Result<ManageR
         false => store.add_volume(&config, &dir),
     });
     let number = opened.await.map_err(|error| error.to_wire())?.map_err(|error| refusal(&error))?;
-    // What it holds shows in the digests as it is read.
+    // The volume's replicas appear in the digests as the scan finds them.
     if let Some(number) = number {
         let store = node.store.clone();
         tokio::task::spawn_blocking(move || store.scan_added(number));

@@ -25,13 +25,13 @@ use crate::queues::Client;
 use crate::store::{Store, StoreError};
 use records::Records;
 
-/// A reader that takes nothing for so long is given up, so that it does not hold memory.
+/// A reader that accepts no data for this long is dropped, so that it does not hold memory.
 const SEND_DEADLINE: Duration = Duration::from_secs(30);
 
 /// How long a read waits for memory that other reads hold.
 const MEMORY_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Memory that a batch may take: what it aims at, and the frame that goes over it.
+/// The memory for one batch: its target size, plus the frame that crosses that size.
 const BATCH_MEMORY: u32 = (1 << 20) + FRAME_MAX;
 
 /// The part of a read request that concerns one chunk.
@@ -177,7 +177,7 @@ async fn serve_chunk(
     }
 }
 
-/// Sends the reply and the first batch in one go, and one batch while the next is read from disk.
+/// Sends the reply together with the first batch, and then sends each batch while the next is read from disk.
 async fn stream(
     node: &Arc<Node>,
     client: Client,
@@ -260,7 +260,7 @@ async fn on_disk<T: Send + 'static>(
     node.store.blocking(work).await?
 }
 
-/// Has a replica that could not be read verified as a whole; what is found is reported.
+/// Schedules a full verification of a replica that could not be read. The verification reports any damage.
 fn suspect(node: &Arc<Node>, request: &Request, error: &StoreError) {
     if let StoreError::Damaged { reason, .. } = error {
         info!(reason, "cannot serve the replica");

@@ -1,18 +1,20 @@
-//! How much of an append stream may be in this node's memory. A few streams keep disks and links busy only with much under
-//! way, many do anyway: so each has a little for itself, and borrows more from what all of them share.
+//! Limits how much of an append stream is in this datanode's memory.
+//!
+//! A few streams need large windows to keep disks and links busy, while many streams do so with small ones. Each stream
+//! therefore has a small window of its own, and borrows more from a shared budget.
 
 use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Bytes that a stream may always have, and those that it may borrow.
+/// The bytes that a stream can always have, and the most that it may borrow.
 const OWN_BYTES: usize = 4 << 20;
 const BORROWED_BYTES: usize = 12 << 20;
 
-/// What the smallest frame is counted as: bounds the number of frames in memory too.
+/// A smaller frame counts as this many bytes, which also bounds the number of frames in memory.
 const FRAME_CHARGE_MIN: u32 = 4 << 10;
 
-/// As many of the smallest frames as a stream may always have.
+/// The number of minimum-size frames that fit into a stream's own window.
 pub const WINDOW_FRAMES: usize = OWN_BYTES / FRAME_CHARGE_MIN as usize;
 
 pub struct Window {
@@ -21,7 +23,7 @@ pub struct Window {
     shared: Arc<Semaphore>,
 }
 
-/// A part of a window, until it is dropped.
+/// A part of a window, which is released on drop.
 #[derive(Default)]
 pub struct Room {
     _permits: [Option<OwnedSemaphorePermit>; 2],
@@ -33,9 +35,10 @@ impl Window {
         Window { own: Arc::new(Semaphore::new(OWN_BYTES)), credit: Arc::new(Semaphore::new(BORROWED_BYTES)), shared }
     }
 
-    /// Waits for room for the frames of one item. The disk and the next node make room, or miss their deadlines.
+    /// Waits until the window has space for the frames of one item. The wait is bounded, because the disk and the next
+    /// datanode either free space or miss their deadlines.
     pub async fn take(&self, frames: u32, bytes: u32) -> Room {
-        // None of them is ever closed.
+        // The semaphores are never closed.
         let of =
             |semaphore: &Arc<Semaphore>| semaphore.clone().acquire_many_owned(bytes.max(frames * FRAME_CHARGE_MIN));
         let _permits = tokio::select! {

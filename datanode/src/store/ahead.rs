@@ -1,46 +1,48 @@
-//! Zeros behind the end of a chunk that is synced again and again after a few bytes.
+//! Writes zeros ahead of the end of a chunk that gets many small syncs.
 //!
-//! A sync behind bytes that made the file longer waits for the file system's log as well, which takes about as long
-//! again as the bytes themselves. Bytes that take the place of others do not need the log. So the file is made longer by
-//! many syncs' worth at once, with zeros, which say nothing to whoever reads a chunk file (`FORMAT.md`).
+//! If a write extends a file, its sync also waits for the file system's journal, which roughly doubles the latency. An
+//! overwrite does not need the journal. The store therefore extends the file with zeros, enough for many syncs at once.
+//! Readers of a chunk file ignore the zeros (`FORMAT.md`).
 
 use std::ops::Range;
 
 use dfs_proto::limits::{CHUNK_FRAMES_MAX, CHUNK_MAX};
 
-/// As many syncs of few bytes in a row are taken for a habit.
+/// After this many small syncs in a row, the store starts to write zeros ahead.
 const HABIT: u32 = 4;
-/// What counts as few.
+/// The largest sync that counts as small.
 const FEW: u32 = 32 << 10;
-/// How far ahead: about sixty syncs of a page each, in which the disk writes one quarter of a megabyte more.
+/// How far ahead the zeros reach. This lasts for about sixty syncs of one page each, and costs the disk an extra 256
+/// KiB.
 const BYTES: u32 = 256 << 10;
 const FRAMES: u32 = 128;
 
-/// Where zeros are to be written: places of frames' entries, and bytes of the chunk.
+/// The index entries and the bytes of the chunk to fill with zeros.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Zeros {
     pub entries: Range<u32>,
     pub bytes: Range<u32>,
 }
 
-/// What one open chunk has ahead.
+/// Tracks the zeros ahead of one open chunk.
 #[derive(Default, Debug)]
 pub struct Ahead {
-    /// Syncs of few bytes in a row.
+    /// The number of consecutive small syncs.
     habit: u32,
-    /// Where the zeros end that were last written.
+    /// The frame number and the byte offset at which the zeros end.
     frames: u32,
     bytes: u32,
 }
 
 impl Ahead {
-    /// So many bytes were synced at once.
+    /// Records a sync that covered `bytes` new bytes.
     pub fn note_sync(&mut self, bytes: u32) {
         self.habit = if bytes <= FEW { self.habit.saturating_add(1) } else { 0 };
     }
 
-    /// The chunk has come to so many frames and bytes, of which `unsynced` wait for a sync. If that is beyond the zeros,
-    /// that sync waits for the log in any case, and new ones are due with it.
+    /// The zeros to write now, for a chunk of `frames` frames and `bytes` bytes, of which `unsynced` are not synced.
+    /// Once the chunk has outgrown the zeros, the next sync waits for the file system's journal anyway, so new zeros
+    /// are written with it.
     pub fn due(&mut self, frames: u32, bytes: u32, unsynced: u32) -> Option<Zeros> {
         let inside = frames <= self.frames && bytes <= self.bytes;
         if self.habit < HABIT || unsynced > FEW || inside {

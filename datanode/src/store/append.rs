@@ -1,4 +1,4 @@
-//! Opening a chunk for appending, appending to it, syncing it.
+//! Creates chunks, appends to them and syncs them.
 
 use std::io;
 use std::sync::Arc;
@@ -23,11 +23,12 @@ use super::volume::{Purpose, Volume};
 use super::{Store, late};
 use crate::clock;
 
-/// A volume with less room than this takes no new chunk: the writer would soon have to switch again.
+/// A volume with less free space than this takes no new chunk, because the writer would soon have to switch again.
 const NEW_CHUNK_ROOM: u64 = 4 << 20;
 
-/// Bytes past the page cache that are synced although nobody has asked yet. A disk has to write its own cache sooner or
-/// later, and takes nothing else meanwhile: that is short enough then for the windows on the way to bridge it.
+/// After this many bytes of direct writes, the store syncs without being asked. A disk must flush its own cache
+/// eventually, and accepts no writes meanwhile. At this size the flush is short enough for the streams' windows to
+/// absorb it.
 const EARLY_BYTES: u64 = 16 << 20;
 
 /// File systems run the direct writes of one file concurrently only if they do not extend it. So a chunk of at least the
@@ -35,7 +36,7 @@ const EARLY_BYTES: u64 = 16 << 20;
 const PREALLOCATED_FROM: u32 = 4 << 20;
 const PREALLOCATED_MAX: u32 = 16 << 20;
 
-/// A volume with less free space than all append streams could preallocate does without.
+/// A volume with less free space than all append streams could preallocate does not preallocate.
 const PREALLOCATION_ROOM: u64 = crate::node::APPEND_STREAMS_MAX as u64 * PREALLOCATED_MAX as u64;
 
 /// Verified frames that are not part of their chunk yet.
@@ -45,22 +46,22 @@ pub struct Staged<'a> {
     is_written: bool,
 }
 
-/// Who sees to it that appended bytes are synced.
+/// Determines when appended bytes are synced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SyncPace {
-    /// The writer says when, and waits.
+    /// The writer requests each sync and waits for it.
     Prompt,
-    /// The store finds a quiet moment (`late`).
+    /// The store syncs lazily, when the volume is idle (`late`).
     Late,
 }
 
-/// A chunk in its one life as a target of appends.
+/// A chunk that is open for appending, which it is only once in its life.
 pub struct OpenChunk {
     pub chunk: ChunkId,
     volume: Arc<Volume>,
     file: ChunkFile,
-    /// Held while the file is synced: one caller syncs for all who wait, and an error of the file is
-    /// seen by the caller who meets the latch next, not swallowed by whoever asked the kernel first.
+    /// Held while the file is synced. One caller syncs for all that are waiting. If the sync fails, the next caller
+    /// finds the volume marked as failed, although the kernel reports the error only to the first.
     syncing: Mutex<()>,
     /// Shared by the calls of `stage` that are writing.
     staging: RwLock<()>,
@@ -68,14 +69,14 @@ pub struct OpenChunk {
     preallocated: AtomicU32,
     /// Held while frames are written.
     tail: Mutex<Tail>,
-    /// The append stream has ended, or the chunk was sealed or deleted: no frame is taken any more.
+    /// Set when the append stream has ended, or the chunk was sealed or deleted. No more frames are accepted then.
     over: AtomicBool,
     /// Bytes from the start of the chunk that a finished sync covers.
     synced: AtomicU32,
     pace: SyncPace,
-    /// When the last sync began; the chunk was made with one.
+    /// When the last sync began. Creating the chunk counts as the first sync.
     synced_at: Mutex<Instant>,
-    /// Cancelled when the writer is to go on elsewhere.
+    /// Cancelled when the writer must continue in another chunk.
     pub evicted: CancellationToken,
 }
 
@@ -87,9 +88,9 @@ struct Tail {
 }
 
 impl Store {
-    /// Makes a chunk and opens it for appending. It survives a power cut from here on, still empty.
+    /// Creates a chunk and opens it for appending. The empty chunk is durable when this returns.
     ///
-    /// A chunk has at most one append stream in its life: one that exists is refused.
+    /// A chunk has at most one append stream in its life, so this refuses a chunk that exists.
     pub fn create(&self, chunk: ChunkId, epoch: Epoch, pace: SyncPace) -> Result<Arc<OpenChunk>, StoreError> {
         if !self.is_scanned() {
             return Err(StoreError::NotScanned);
@@ -102,10 +103,10 @@ impl Store {
         volume.take_room(NEW_CHUNK_ROOM, Purpose::Data)?;
         let path = volume.chunk_path(chunk);
         let header = Header::open(self.cluster, chunk, epoch);
-        // Past the page cache nothing can rest.
+        // A lazily synced replica must stay in the page cache, so it gets no direct writes.
         let bulk = (pace == SyncPace::Prompt).then_some(&volume.bulk);
         let made = self.write(volume, || match ChunkFile::create(&path, &header, bulk) {
-            // A file that is not in the table: a second one of its chunk, or the rest of a failed attempt.
+            // The file is not in the table: it is a duplicate of its chunk, or is left from a failed attempt.
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists => Ok(None),
             other => other.map(Some),
         })?;
@@ -147,8 +148,8 @@ impl Store {
         Ok(open)
     }
 
-    /// Verifies frames and appends them; the chunk's new length. All of them or none. Those that end within the
-    /// chunk's first `verified` bytes are known to be right.
+    /// Verifies frames and appends all of them or none. Returns the chunk's new length. Frames that end within the
+    /// chunk's first `verified` bytes are not verified again.
     pub fn append(&self, open: &OpenChunk, frames: &[(FrameHeader, Bytes)], verified: u32) -> Result<u32, StoreError> {
         verify(open.chunk, frames, verified)?;
         let mut tail = open.tail.lock();
@@ -206,7 +207,7 @@ impl Store {
         Ok(end)
     }
 
-    /// Writes zeros behind what was appended, if that makes the next syncs quicker.
+    /// Writes zeros after the appended bytes, if that speeds up the next syncs.
     fn write_ahead(&self, open: &OpenChunk, tail: &mut Tail) -> Result<(), StoreError> {
         if open.is_late() || open.volume.free_bytes() < NEW_CHUNK_ROOM {
             return Ok(());
@@ -218,17 +219,17 @@ impl Store {
             open.chunk
         );
         match self.write(&open.volume, || open.file.write_zeros(&zeros)) {
-            // Nobody asked for them.
+            // The zeros are only an optimization.
             Err(StoreError::NoSpace) => Ok(()),
             other => other,
         }
     }
 
-    /// Syncs what has been appended so far; the length that is now safe.
+    /// Syncs the bytes appended so far, and returns the length that is now durable.
     pub fn sync_open(&self, open: &OpenChunk) -> Result<u32, StoreError> {
         let wanted = open.tail.lock().len;
         let _syncing = open.syncing.lock();
-        // Whoever held the lock before may have failed: then the volume says so.
+        // If the previous holder of the lock failed, it has marked the volume as failed.
         open.volume.check()?;
         if open.synced() < wanted {
             let len = open.tail.lock().len;
@@ -237,8 +238,8 @@ impl Store {
             *open.synced_at.lock() = began;
             let before = open.synced.fetch_max(len, Ordering::AcqRel);
             assert!(before <= len, "chunk {} has {before} synced bytes, but only {len} written ones", open.chunk);
-            // Entries that follow say it as well, but perhaps none will. The sync has succeeded, whatever becomes of
-            // the note; of a failed write the volume has heard.
+            // Later index entries also record the synced length, but there may be none. The sync has succeeded even if
+            // this marker cannot be written, and `write` has then already handled the error for the volume.
             let mut tail = open.tail.lock();
             tail.ahead.note_sync(len - before);
             let _ = self.write(&open.volume, || open.file.note_synced(tail.frames, len));
@@ -246,8 +247,8 @@ impl Store {
         Ok(open.synced())
     }
 
-    /// Has the writer of an open chunk end its stream, if it still appends under an epoch up to `epoch`. What it has
-    /// appended stays.
+    /// Makes the writer of an open chunk end its stream, if the chunk's epoch is at most `epoch`. The appended bytes
+    /// stay.
     pub fn end_appends(&self, chunk: ChunkId, epoch: Epoch) {
         let open = self.open.lock().get(&chunk).cloned();
         if let Some(open) = open
@@ -262,18 +263,18 @@ impl Store {
         self.sync_those(|_| true);
     }
 
-    /// As `sync_all_open`, but for late replicas that may still rest.
+    /// As `sync_all_open`, but skips the lazily synced replicas that are not due yet.
     pub fn sync_due(&self) {
         self.sync_those(|open| !open.rests());
     }
 
-    /// Whether a chunk is a late replica here whose bytes need not be synced yet.
+    /// Whether the chunk is a lazily synced replica whose sync is not due yet.
     pub fn rests(&self, chunk: ChunkId) -> bool {
         let open = self.open.lock().get(&chunk).cloned();
         open.is_some_and(|open| open.rests())
     }
 
-    /// Syncs open chunks, and lets go of files that nobody appends to any more.
+    /// Syncs the open chunks that `due` selects, and closes the files whose appends have ended.
     fn sync_those(&self, due: impl Fn(&OpenChunk) -> bool) {
         let open: Vec<_> = self.open.lock().values().cloned().collect();
         for open in open.into_iter().filter(|open| due(open)) {
@@ -302,7 +303,7 @@ fn verify(chunk: ChunkId, frames: &[(FrameHeader, Bytes)], verified: u32) -> Res
 }
 
 impl OpenChunk {
-    /// Makes the streams on this chunk's volume give way to its syncs.
+    /// Records a small sync, which makes the streams on this chunk's volume yield to its next syncs.
     pub fn note_small_sync(&self) {
         self.volume.bulk.note_small_sync();
     }
@@ -327,17 +328,17 @@ impl OpenChunk {
         self.synced.load(Ordering::Acquire)
     }
 
-    /// Whether it is time to sync, though nobody has asked.
+    /// Whether the store should sync now, although the writer has not asked for it.
     pub fn is_due_early(&self) -> bool {
         self.file.unsynced_past_cache() >= EARLY_BYTES
     }
 
-    /// Bytes that were written past the page cache.
+    /// The number of bytes that were written with direct I/O.
     pub fn past_cache(&self) -> u64 {
         self.file.past_cache()
     }
 
-    /// Whether the writer does not wait for syncs here.
+    /// Whether this replica is synced lazily, so that the writer does not wait for its syncs.
     pub fn is_late(&self) -> bool {
         self.pace == SyncPace::Late
     }
@@ -347,13 +348,13 @@ impl OpenChunk {
         self.is_late() && unsynced && late::may_rest(*self.synced_at.lock(), self.volume.last_append(), Instant::now())
     }
 
-    /// The append stream has ended, however it did. The chunk stays as it is until its seal order.
-    /// Does not wait for a write under way.
+    /// Records that the append stream has ended, for any reason. The chunk stays as it is until its seal order. This
+    /// does not wait for a write in progress.
     pub fn end_of_stream(&self) {
         self.over.store(true, Ordering::Release);
     }
 
-    /// As `end_of_stream`, and waits for the write under way: nothing is appended behind this.
+    /// As `end_of_stream`, but waits for a write in progress, so that nothing is appended after it returns.
     pub(super) fn stop(&self) {
         self.end_of_stream();
         drop(self.staging.write());

@@ -1,7 +1,9 @@
-//! Large writes past the page cache (`O_DIRECT`). What is streamed in is never written again and seldom read again
-//! soon: in the page cache it would displace what is read, and copying it there takes a processor longer than a fast
-//! disk needs to store it. A slow disk is another matter. There the cache takes in what comes in bursts and sorts what
-//! many write at once, so a volume's large writes go past it only as long as they come back quickly.
+//! Large writes that bypass the page cache (`O_DIRECT`).
+//!
+//! Streamed data is never overwritten, and is rarely read soon. In the page cache it would evict data that is being
+//! read, and copying it there takes the processor longer than a fast disk needs to store it. On a slow disk, however,
+//! the cache absorbs bursts and sorts the writes of concurrent streams. A volume therefore uses direct writes only
+//! while they complete quickly.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice};
@@ -20,18 +22,19 @@ use rustix::io::Errno;
 use tokio::time::Instant;
 use tracing::{debug, info};
 
-/// Smaller writes gain nothing: the disk's answer takes longer than the copying.
+/// Smaller writes gain nothing, because the disk's latency exceeds the time of the copy.
 const BULK_MIN: usize = 256 << 10;
-/// Bytes of one call.
+/// The bytes of one system call.
 const PIECE: usize = 1 << 20;
-/// A megabyte that takes longer than this, on average: the disk seeks between too many writers, or is slow. Several who
-/// share a good one stay below, also while it syncs for others.
+/// If 1 MiB takes longer than this on average, the disk is slow or is seeking between too many writers. Several writers
+/// that share a good disk stay below it, even while the disk syncs for others.
 const SLOW: Duration = Duration::from_millis(30);
-/// What one write counts at most. A disk that stands still for a moment is not slow, and the page cache no remedy.
+/// The most time that one write adds to the average. A disk that stalls briefly is not slow, and the page cache would
+/// not help.
 const SLOWEST: Duration = Duration::from_millis(100);
-/// How long a volume that was slow is written through the page cache before it is tried again.
+/// How long a slow volume is written through the page cache before direct writes are tried again.
 const PROBATION: Duration = Duration::from_secs(10);
-/// The share of the newest piece in the average.
+/// The weight of the newest write in the moving average.
 const NEWEST: f64 = 1.0 / 32.0;
 
 /// For this long after a small sync, the volume's streams keep the disk's queue short, because the next sync waits in it.
@@ -40,20 +43,20 @@ const YIELDING: Duration = Duration::from_millis(50);
 const YIELDING_WRITE: Duration = Duration::from_micros(500);
 const YIELDING_BYTES_MIN: usize = 128 << 10;
 
-/// How the large writes of one volume go.
+/// The state of one volume's direct writes.
 #[derive(Default, Debug)]
 pub struct Bulk {
     pace: Mutex<BulkPace>,
 }
 
-/// Decides by how long direct writes took.
+/// Decides from the latency of direct writes whether to use them.
 #[derive(Default, Debug)]
 struct BulkPace {
-    /// Seconds a megabyte, over the last few.
+    /// The moving average of the seconds per MiB.
     average: f64,
-    /// Direct writes do not pay until then.
+    /// Writes go through the page cache until this time.
     cached_until: Option<Instant>,
-    /// The file system has none.
+    /// The file system does not support direct writes.
     refused: bool,
     small_sync: Option<Instant>,
 }
@@ -70,7 +73,7 @@ pub struct BulkFile {
 }
 
 impl Bulk {
-    /// Opens a chunk file for direct writes; `None` where there are none.
+    /// Opens a chunk file for direct writes. Returns `None` if the file system does not support them.
     pub fn open(self: &Arc<Bulk>, path: &Path) -> Option<BulkFile> {
         if self.pace.lock().refused {
             return None;
@@ -120,8 +123,8 @@ impl BulkFile {
         written.map(|()| self.bulk.pace.lock().took(len, started.elapsed() / sharing, Instant::now()))
     }
 
-    /// Writes the frames' bytes one behind the other from `offset` of the file on. Returns whether it did: what is
-    /// small or not aligned, and what the page cache does better, is the caller's to write, from `offset` on.
+    /// Writes the frames' bytes contiguously from the file offset `offset`, and returns whether it did. If the data is
+    /// small or unaligned, or the page cache is the better choice, the caller must write all of it from `offset`.
     pub fn write(&self, frames: &[(FrameHeader, Bytes)], offset: u64) -> io::Result<bool> {
         let len: usize = frames.iter().map(|(_, bytes)| bytes.len()).sum();
         let aligned = offset.is_multiple_of(PAGE as u64) && len.is_multiple_of(PAGE);
@@ -134,10 +137,10 @@ impl BulkFile {
         self.refusable(self.write_pieces(frames, offset))
     }
 
-    /// Whether it was written, if the file system takes direct writes at all.
+    /// Returns whether the write succeeded, or `false` if the file system refuses direct writes.
     fn refusable(&self, written: io::Result<()>) -> io::Result<bool> {
         match written {
-            // The file system takes the flag, and no such write.
+            // The file system accepted the flag at open, but refuses the write.
             Err(error) if error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) => {
                 self.bulk.refused(&error);
                 Ok(false)
@@ -146,7 +149,7 @@ impl BulkFile {
         }
     }
 
-    /// Writes what lies in memory as the disk wants it.
+    /// Writes frames whose memory is already aligned for direct I/O.
     fn write_in_place(&self, frames: &[(FrameHeader, Bytes)], offset: u64) -> io::Result<()> {
         let mut slices: Vec<IoSlice> = frames.iter().map(|(_, bytes)| IoSlice::new(bytes)).collect();
         let len = frames.iter().map(|(_, bytes)| bytes.len()).sum();
@@ -190,21 +193,22 @@ impl BulkFile {
     }
 }
 
-/// The number and the bytes of the first slices that reach `wanted` bytes, or of all.
+/// The count and the total length of the first slices that add up to `wanted` bytes, or of all slices if they have
+/// fewer.
 fn prefix(slices: &[IoSlice], wanted: usize) -> (usize, usize) {
     slices
         .iter()
         .fold((0, 0), |(count, len), slice| if len < wanted { (count + 1, len + slice.len()) } else { (count, len) })
 }
 
-/// Whether a disk can take the bytes from where they are.
+/// Whether the frames' memory is aligned for direct I/O.
 fn lie_at_pages(frames: &[(FrameHeader, Bytes)]) -> bool {
     frames.iter().all(|(_, bytes)| bytes.len().is_multiple_of(PAGE) && bytes.as_ptr().align_offset(PAGE) == 0)
 }
 
-/// Writes all slices one behind the other.
+/// Writes all slices contiguously.
 pub fn write_all_vectored_at(file: &File, mut slices: &mut [IoSlice], mut offset: u64) -> io::Result<()> {
-    // The kernel takes at most so many pieces in one call (IOV_MAX).
+    // The kernel accepts at most this many slices in one call (`IOV_MAX`).
     const PIECES_MAX: usize = 1024;
     while !slices.is_empty() {
         let pieces = slices.len().min(PIECES_MAX);
@@ -259,7 +263,7 @@ mod tests {
             pace.took(PIECE, quick, start);
         }
         assert!(pace.is_direct(start));
-        // Standing still once is not being slow.
+        // One stall does not make the disk count as slow.
         pace.took(PIECE, Duration::from_secs(3), start);
         assert!(pace.is_direct(start));
         for _ in 0..12 {

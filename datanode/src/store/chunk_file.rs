@@ -1,5 +1,5 @@
-//! One chunk file: every write and every read of it. The order of writes and syncs, and why a crash
-//! between any two of them costs nothing that was promised, is told in `FORMAT.md`.
+//! All reads and writes of one chunk file. `FORMAT.md` gives the order of writes and syncs, and explains why a crash
+//! between any two of them loses no acknowledged data.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice, IoSliceMut};
@@ -23,25 +23,26 @@ use super::bulk::{Bulk, BulkFile, write_all_vectored_at};
 use super::format::{self, ENTRY_LEN, Header, HeaderFault, SLOTS_LEN, data_offset, entry_offset};
 use super::packed::{LAYOUT_LEN, LAYOUT_START, Layout};
 
-/// Bytes read at once by whoever goes through a chunk: large enough to hide the cost of a call, small
-/// enough that a few readers fit in memory.
+/// The bytes that a sequential reader reads at once. This is large enough to amortize a system call, and small enough
+/// that several readers fit in memory.
 pub const BATCH_BYTES: u32 = 1 << 20;
 
-/// Entries read at once: with 64 KiB frames a batch has 16, with small frames it ends here.
+/// The most index entries that are read at once. A batch of 64 KiB frames has 16, and a batch of small frames ends at
+/// this limit.
 const BATCH_ENTRIES: u32 = 128;
 
-/// An open handle on a chunk file. Knows nothing of what is whole in it: callers bring that along.
+/// An open chunk file. It does not know how much of the file is valid, so callers supply that.
 #[derive(Debug)]
 pub struct ChunkFile {
     file: Arc<File>,
-    /// Where what is large goes past the page cache.
+    /// The handle for direct writes.
     bulk: Option<BulkFile>,
-    /// Bytes that went past it, and how many had when the last sync began.
+    /// The bytes written with direct I/O, and their number when the last sync began.
     past_cache: AtomicU64,
     synced_past_cache: AtomicU64,
-    /// Up to here the file was filled with zeros.
+    /// The file offset up to which zeros have been written.
     zeros_end: AtomicU64,
-    /// Large reads may go past the page cache.
+    /// Large reads may bypass the page cache.
     is_streamed: bool,
     /// The first entries of the index, which are then not read from the file.
     cached_index: Bytes,
@@ -53,7 +54,7 @@ pub struct ChunkFile {
 /// The device, the inode number, the link count and the change time of a file.
 pub type Stamp = (u64, u64, u64, i64, i64);
 
-/// Frames that lie one behind the other, with their bytes.
+/// Contiguous frames with their bytes.
 #[derive(Debug, Default)]
 pub struct Batch {
     /// Number of the first frame.
@@ -77,8 +78,8 @@ pub enum ReadFault {
 }
 
 impl ChunkFile {
-    /// Makes a new file at `path`, which must not exist, with its first header. Nothing is synced. Large writes go as
-    /// `bulk` says, without it through the page cache.
+    /// Creates a file at `path`, which must not exist, and writes its first header. Nothing is synced. `bulk` decides
+    /// whether large writes are direct. Without it, they go through the page cache.
     pub fn create(path: &Path, header: &Header, bulk: Option<&Arc<Bulk>>) -> io::Result<ChunkFile> {
         let file = OpenOptions::new().read(true).write(true).create_new(true).open(path)?;
         let bulk = bulk.and_then(|bulk| bulk.open(path));
@@ -86,7 +87,7 @@ impl ChunkFile {
         match chunk_file.write_header(header) {
             Ok(()) => Ok(chunk_file),
             Err(error) => {
-                // A full disk, mostly. Nobody knows of the file: it need not stay.
+                // The usual cause is a full disk. Nothing refers to the file yet, so it can be removed.
                 let _ = std::fs::remove_file(path);
                 Err(error)
             }
@@ -136,7 +137,7 @@ impl ChunkFile {
         }
     }
 
-    /// For the one reader of a piece of a stream (`cold`).
+    /// Lets large reads bypass the page cache, for the only reader of a part of a stream (`cold`).
     pub fn streamed(self) -> ChunkFile {
         ChunkFile { is_streamed: self.layout.is_none(), ..self }
     }
@@ -165,7 +166,7 @@ impl ChunkFile {
     }
 
     pub fn read_header(&self) -> io::Result<Result<Header, HeaderFault>> {
-        // A chunk that was made and synced, and of which nothing else reached the disk, ends behind its first slot.
+        // If only the creation of a chunk reached the disk, the file ends after its first slot.
         let mut slots = [0; SLOTS_LEN];
         let mut have = 0;
         while have < SLOTS_LEN {
@@ -179,14 +180,14 @@ impl ChunkFile {
         Ok(Header::newest(&slots))
     }
 
-    /// Writes the header into its slot. The other slot, with the header before this one, stays.
+    /// Writes the header into its slot. The other slot keeps the previous header.
     pub fn write_header(&self, header: &Header) -> io::Result<()> {
         self.file.write_all_at(&header.encode_as(self.version()), header.slot_offset())
     }
 
-    /// Writes frames that follow each other, the first of which has number `first`: their bytes, then
-    /// their entries, so that an entry that can be read has its bytes behind it as long as the process
-    /// lives or dies alone. The entries keep that `synced` bytes of the chunk were synced before.
+    /// Writes contiguous frames, starting with frame number `first`. The bytes are written before the index entries, so
+    /// unless the machine itself crashes, every readable entry has its bytes. The entries record that `synced` bytes of
+    /// the chunk had been synced.
     pub fn write_frames(&self, first: u32, frames: &[(FrameHeader, Bytes)], synced: u32) -> io::Result<()> {
         let Some((head, _)) = frames.first() else { return Ok(()) };
         self.assert_appends(first, frames, synced);
@@ -201,7 +202,7 @@ impl ChunkFile {
     pub fn write_direct(&self, frames: &[(FrameHeader, Bytes)]) -> io::Result<bool> {
         let (Some((head, _)), Some(bulk)) = (frames.first(), &self.bulk) else { return Ok(false) };
         let offset = data_offset(head.offset);
-        // No page goes both ways.
+        // A page must not be written both directly and through the page cache, and the zeros went through the cache.
         let is_written = offset >= self.zeros_end.load(Ordering::Relaxed) && bulk.write(frames, offset)?;
         if is_written {
             self.past_cache.fetch_add(frames.iter().map(|(_, bytes)| bytes.len() as u64).sum(), Ordering::Relaxed);
@@ -233,7 +234,7 @@ impl ChunkFile {
         assert!(first as usize + frames.len() <= CHUNK_FRAMES_MAX as usize, "the index of chunk {chunk} is full");
     }
 
-    /// Writes zeros where no frame is yet.
+    /// Writes zeros beyond the last frame.
     pub fn write_zeros(&self, zeros: &Zeros) -> io::Result<()> {
         let (start, end) = (data_offset(zeros.bytes.start), data_offset(zeros.bytes.end));
         self.zeros_end.fetch_max(end, Ordering::Relaxed);
@@ -241,8 +242,8 @@ impl ChunkFile {
         self.file.write_all_at(&vec![0; zeros.entries.len() * ENTRY_LEN], entry_offset(zeros.entries.start))
     }
 
-    /// Notes, in the place where the entry of the next frame will be, that `synced` bytes are synced. The note itself
-    /// is not. No entry is written over for it: one that is synced must not be at risk again.
+    /// Writes a marker that `synced` bytes are synced into the slot of the next frame's index entry. The marker itself
+    /// is not synced. It never overwrites an entry, because a synced entry must not be put at risk again.
     pub fn note_synced(&self, frames: u32, synced: u32) -> io::Result<()> {
         if frames == CHUNK_FRAMES_MAX {
             return Ok(());
@@ -250,7 +251,8 @@ impl ChunkFile {
         self.file.write_all_at(&format::encode_note(self.chunk, frames, synced), entry_offset(frames))
     }
 
-    /// How many bytes the entries and notes say were synced, at least; 0 if none can be read.
+    /// The synced length that the index entries and markers record, which is a lower bound. It is 0 if none can be
+    /// read.
     pub fn noted_synced(&self) -> Result<u32, ReadFault> {
         if self.layout.is_some() {
             return Ok(0);
@@ -271,12 +273,12 @@ impl ChunkFile {
         Ok(most)
     }
 
-    /// Bytes written past the page cache.
+    /// The number of bytes that were written with direct I/O.
     pub fn past_cache(&self) -> u64 {
         self.past_cache.load(Ordering::Relaxed)
     }
 
-    /// Those of them that may be in the disk's own cache.
+    /// How many of those bytes may still be in the disk's own cache.
     pub fn unsynced_past_cache(&self) -> u64 {
         self.past_cache().saturating_sub(self.synced_past_cache.load(Ordering::Relaxed))
     }
@@ -301,7 +303,7 @@ impl ChunkFile {
         self.file.metadata().map(|file| (file.dev(), file.ino(), file.nlink(), file.ctime(), file.ctime_nsec()))
     }
 
-    /// `count` encoded entries of the index, from number `first` on.
+    /// `count` encoded index entries, starting with number `first`.
     pub fn entries(&self, first: u32, count: u32) -> Result<Bytes, ReadFault> {
         let range = first as usize * ENTRY_LEN..(first + count) as usize * ENTRY_LEN;
         if range.end <= self.cached_index.len() {
@@ -332,17 +334,17 @@ impl ChunkFile {
         })
     }
 
-    /// Reads one entry. It must lie below the number of frames known to be there.
+    /// Reads one index entry. `number` must be less than the known number of frames.
     pub fn entry(&self, number: u32) -> Result<FrameHeader, ReadFault> {
         format::decode_entry(self.chunk, number, &self.entries(number, 1)?).ok_or(ReadFault::Entry(number))
     }
 
-    /// The bytes of one frame, whatever they are.
+    /// The bytes of one frame, unverified.
     pub fn frame_bytes(&self, number: u32, frame: &FrameHeader) -> Result<Vec<u8>, ReadFault> {
         self.data(frame.offset, frame.len).map_err(|e| ended_early(e, number))
     }
 
-    /// Reads all entries, which must follow each other from the start of the chunk.
+    /// Reads all index entries, which must be contiguous from the start of the chunk.
     pub fn index(&self, frames: u32) -> Result<Vec<FrameHeader>, ReadFault> {
         let entries = self.entries(0, frames)?;
         let mut index: Vec<FrameHeader> = Vec::with_capacity(frames as usize);
@@ -358,9 +360,10 @@ impl ChunkFile {
         Arc::into_inner(self.file).expect("a shared descriptor is not passed to a client")
     }
 
-    /// Reads frames from number `first` on, below number `frames`, until one starts at or behind chunk
-    /// offset `end` or `bytes_max` is reached; always at least one if there is one. Ends before an entry
-    /// that is not valid or does not follow; fails if that is the first one. Digests are not checked.
+    /// Reads the frames from number `first` up to number `frames`. It stops at a frame that starts at or after the
+    /// chunk offset `end`, or when it has `bytes_max` bytes, but reads at least one frame if there is any. It also
+    /// stops before an entry that is invalid or not contiguous, and fails if that is the first one. Digests are not
+    /// checked.
     pub fn load(&self, first: u32, frames: u32, end: u32, bytes_max: u32) -> Result<Batch, ReadFault> {
         let count = frames.saturating_sub(first).min(BATCH_ENTRIES);
         let entries = self.entries(first, count)?;
@@ -397,7 +400,7 @@ impl ChunkFile {
         probe == Err(Errno::AGAIN)
     }
 
-    /// Has the kernel start to read these bytes of a plain chunk.
+    /// Asks the kernel to prefetch these bytes of a plain chunk.
     pub fn will_need(&self, bytes: Range<u32>) {
         // Without a length, the advice would cover the rest of the file.
         if let Some(len) = NonZeroU64::new(bytes.len() as u64) {
@@ -405,18 +408,18 @@ impl ChunkFile {
         }
     }
 
-    /// Tells the kernel that what it caches of this file should be dropped, so that the next read
-    /// comes from the disk. Only advice: dirty pages stay.
+    /// Asks the kernel to drop this file's cached pages, so that the next read comes from the disk. This is only
+    /// advice, and dirty pages stay.
     pub fn forget_cached(&self) {
         let _ = rustix::fs::fadvise(&self.file, 0, None, Advice::DontNeed);
     }
 
-    /// Notes `at` as the time at which every frame matched.
+    /// Records `at` as the time of the last successful verification.
     pub fn set_verified(&self, at: std::time::SystemTime) -> io::Result<()> {
         self.file.set_modified(at)
     }
 
-    /// When every frame last matched.
+    /// The time of the last successful verification.
     pub fn verified(&self) -> io::Result<std::time::SystemTime> {
         self.file.metadata()?.modified()
     }
@@ -432,7 +435,7 @@ impl ChunkFile {
                 Err(error) => return Err(error.into()),
             }
         }
-        // The allocator may have given room for more.
+        // The allocator may have returned a larger buffer.
         bytes.truncate(len);
         Ok(bytes)
     }
@@ -449,7 +452,7 @@ impl Batch {
         })
     }
 
-    /// Number of the frame behind the last.
+    /// The number of the first frame after the batch.
     pub fn next(&self) -> u32 {
         self.first + self.frames.len() as u32
     }

@@ -1,7 +1,7 @@
-//! The table of all replicas on this node, in memory. Pure: knows nothing of files.
+//! The in-memory table of all replicas on this datanode. It does no I/O.
 //!
-//! It is cut into the same shards as the digests (`dfs_proto::chunk::digest_shard`), each with a lock
-//! of its own, and keeps each shard's digest up to date with every change.
+//! The table has the same shards as the digests (`dfs_proto::chunk::digest_shard`), each with its own lock. Every
+//! change updates its shard's digest.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,25 +17,25 @@ use super::format::State;
 use super::index::Record;
 use super::packed::Layout;
 
-/// What is known of one replica without touching its file.
+/// The state of one replica that is kept in memory.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Replica {
     /// Which of the node's volumes holds it.
     pub volume: usize,
     pub epoch: Epoch,
     pub state: State,
-    /// Frames from the start of the chunk.
+    /// The number of frames.
     pub frames: u32,
-    /// Bytes in them.
+    /// The total length of those frames.
     pub len: u32,
-    /// Bytes from the start known to be whole: less than `len` only in a damaged replica.
+    /// The length of the prefix that is known to be intact. It is less than `len` only in a damaged replica.
     pub whole: u32,
-    /// When every frame last matched, in seconds since 1970.
+    /// The time of the last successful verification, in seconds since 1970.
     pub verified_s: u64,
-    /// Its volume has failed: served while it can be read, but reported and counted no longer.
+    /// Its volume has failed. The replica is served while it is readable, but is no longer reported or counted.
     pub lost: bool,
-    /// Open, and found at its seal to end in front of the committed length, with nothing behind its end that could be
-    /// read. Not kept on disk: what an open replica is worth is found out anew after each start.
+    /// The replica is open, and sealing found that it ends before the committed length, with nothing readable after its
+    /// end. This flag is not stored, because each start examines the open replicas again.
     pub short: bool,
     /// The inode number of its file if the volume's index has a record of it, and otherwise 0.
     pub inode: u64,
@@ -64,7 +64,8 @@ impl Form {
         matches!(self, Form::Packed { .. })
     }
 
-    /// What a look at the file has `found`. A plain file does not show that it is incompressible.
+    /// The form after an inspection of the file has given `found`. A plain file does not show that it is
+    /// incompressible.
     pub fn updated(self, found: Form) -> Form {
         if (self, found) == (Form::Incompressible, Form::Plain) { self } else { found }
     }
@@ -77,9 +78,9 @@ pub struct Chunks {
 #[derive(Default)]
 struct Shard {
     replicas: BTreeMap<ChunkId, Replica>,
-    /// Those that are open or damaged: reported with every heartbeat.
+    /// The open and damaged replicas, which every heartbeat reports.
     unsealed: BTreeSet<ChunkId>,
-    /// XOR of `replica_digest` over what is sealed and not lost, for each metadata group.
+    /// For each metadata group, the XOR of `replica_digest` over the sealed replicas that are not lost.
     digests: [u64; GROUPS_MAX],
     saving: Saving,
     /// How many replicas each volume has here.
@@ -88,15 +89,15 @@ struct Shard {
     scrubbed: Option<ScrubStatus>,
 }
 
-/// One shard as it was at one moment.
+/// A consistent copy of one shard.
 pub struct ShardView {
     pub digest: u64,
     pub replicas: Vec<ReplicaReport>,
 }
 
 impl Replica {
-    /// Whether it was condemned for nothing but its length, which programs of before did with short ones; their header
-    /// stays. One without any epoch is no replica.
+    /// Whether the replica is marked as damaged only because it was too short. Earlier versions marked short replicas
+    /// in this way, and those headers remain. A file without an epoch does not qualify.
     pub fn was_found_short(&self) -> bool {
         self.state == State::Damaged && self.whole == self.len && self.epoch >= Epoch::FIRST
     }
@@ -115,7 +116,7 @@ impl Replica {
         })
     }
 
-    /// Whether it is sealed, on this volume, and counts.
+    /// Whether the replica is sealed, is on this volume and is not lost.
     pub fn is_sealed_on(&self, volume: usize) -> bool {
         self.volume == volume && self.state == State::Sealed && !self.lost
     }
@@ -202,12 +203,12 @@ impl Chunks {
         self.shard(chunk).lock().replicas.get(&chunk).copied()
     }
 
-    /// Puts a replica in, whatever was there before, which is returned.
+    /// Inserts a replica, and returns the one that it replaces.
     pub fn put(&self, chunk: ChunkId, replica: Replica) -> Option<Replica> {
         self.shard(chunk).lock().set(chunk, Some(replica))
     }
 
-    /// Changes a replica in place; what it then is, or `None` if there is none.
+    /// Changes a replica in place. Returns its new state, or `None` if it does not exist.
     pub fn update(&self, chunk: ChunkId, change: impl FnOnce(&mut Replica)) -> Option<Replica> {
         let mut shard = self.shard(chunk).lock();
         let mut replica = shard.replicas.get(&chunk).copied()?;
@@ -220,7 +221,7 @@ impl Chunks {
         self.shard(chunk).lock().set(chunk, None)
     }
 
-    /// Counts the replicas of a failed volume no longer.
+    /// Marks the replicas of a failed volume as lost.
     pub fn lose_volume(&self, volume: usize) {
         for shard in &self.shards {
             let mut shard = shard.lock();
@@ -257,7 +258,7 @@ impl Chunks {
         }
     }
 
-    /// Takes the replicas of a volume for never verified.
+    /// Treats the replicas of a volume as never verified.
     pub fn distrust_volume(&self, volume: usize) {
         for shard in &self.shards {
             let mut shard = shard.lock();
@@ -330,7 +331,7 @@ impl Chunks {
         Some(ShardView { digest: shard.digest(only), replicas: counted.map(|(chunk, r)| r.report(*chunk)).collect() })
     }
 
-    /// The sealed replicas of a volume that count, with the time at which each last matched.
+    /// The sealed replicas of a volume that are not lost, each with the time of its last successful verification.
     pub fn sealed_on(&self, volume: usize) -> Vec<(u64, ChunkId)> {
         let mut sealed = Vec::new();
         for shard in &self.shards {
@@ -341,7 +342,7 @@ impl Chunks {
         sealed
     }
 
-    /// How far the sealed replicas that count have been verified since `asked_s`.
+    /// The progress of verification since `asked_s`, over the sealed replicas that are not lost.
     pub fn scrubbed(&self, period_s: u64, asked_s: u64) -> ScrubStatus {
         let mut status = ScrubStatus { period_s, asked_s, oldest_s: u64::MAX, ..ScrubStatus::default() };
         for shard in &self.shards {

@@ -1,4 +1,5 @@
-//! A copy on its way in: written beside the chunks, and one of them only when it is whole and synced.
+//! Incoming copies. A copy is written outside the chunk directories, and becomes a replica only when it is complete and
+//! synced.
 
 use std::collections::HashSet;
 use std::fs;
@@ -21,12 +22,12 @@ use super::volumes::Moved;
 use super::{Form, Replica, Store};
 use crate::clock;
 
-/// Chunks that something is on its way in of. A copy, a gathering and a move between volumes may come upon the same
-/// chunk, and in one volume they would write to one file.
+/// The chunks that have an incoming copy. A repair, a compaction and a move between volumes can target the same chunk,
+/// and on one volume they would write to the same file.
 #[derive(Clone, Default)]
 pub(super) struct Copying(Arc<Mutex<HashSet<ChunkId>>>);
 
-/// Keeps others from bringing in the same chunk until it is dropped.
+/// Excludes other incoming copies of the same chunk until it is dropped.
 struct Claim {
     copying: Copying,
     chunk: ChunkId,
@@ -36,20 +37,22 @@ struct Claim {
 pub struct Incoming {
     pub chunk: ChunkId,
     pub epoch: Epoch,
-    /// Bytes the chunk must have.
+    /// The length of the complete chunk.
     pub len: u32,
     volume: Arc<Volume>,
     pub(super) path: PathBuf,
     pub(super) file: ChunkFile,
     pub(super) frames: u32,
     have: u32,
-    /// Let go of last: what is removed from disk is this copy's own.
+    /// Dropped last, so that the file that `drop` removes still belongs to this copy.
     _claim: Claim,
 }
 
 impl Store {
+    /// Starts an incoming copy.
+    ///
     /// # Errors
-    /// `Copying` while another one of the chunk is on its way in.
+    /// `Copying` if the chunk already has an incoming copy.
     pub fn begin_copy(&self, chunk: ChunkId, epoch: Epoch, len: u32) -> Result<Incoming, StoreError> {
         self.begin(chunk, epoch, len, Purpose::Data, Target::ANY)
     }
@@ -59,7 +62,7 @@ impl Store {
         self.begin(chunk, epoch, len, Purpose::Data, Target { class: Some(class), ..Target::ANY })
     }
 
-    /// As `begin_copy`, for a chunk that is gathered from others.
+    /// As `begin_copy`, for the result of a compaction.
     pub fn begin_gathering(&self, chunk: ChunkId, epoch: Epoch, len: u32) -> Result<Incoming, StoreError> {
         self.begin(chunk, epoch, len, Purpose::Compaction, Target::ANY)
     }
@@ -109,7 +112,7 @@ impl Store {
         let chunk = claim.chunk;
         let path = volume.incoming_path(chunk);
         let file = self.write(volume, || {
-            // What an earlier attempt left that could not be removed.
+            // An earlier attempt may have failed to remove its file.
             match fs::remove_file(&path) {
                 Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
                 _ => ChunkFile::create(&path, &Header::open(self.cluster, chunk, epoch), Some(&volume.bulk)),
@@ -144,7 +147,7 @@ impl Store {
         fault.map_or(Ok(()), Err)
     }
 
-    /// Makes a complete copy a replica, in place of whatever older one there is. Durable when it returns.
+    /// Turns a complete copy into a replica, which replaces any older one. The replica is durable when this returns.
     pub fn publish(&self, incoming: Incoming) -> Result<(), StoreError> {
         let (chunk, epoch) = (incoming.chunk, incoming.epoch);
         incoming.require_complete()?;
@@ -180,7 +183,7 @@ impl Store {
             self.unindex(chunk)?;
             return self.install(&incoming).map(|()| Moved::Yes);
         }
-        // The new file first: unlike a repair's copy it replaces nothing that is superseded.
+        // Install the new file first. Unlike the replica that a repair replaces, the old file is still valid.
         self.install(&incoming)?;
         self.leave_behind(chunk, old, clock::now_s());
         Ok(Moved::Yes)
@@ -206,7 +209,7 @@ impl Store {
         self.sync(&incoming.volume, &incoming.file)
     }
 
-    /// Gives the copy its name, durably, and enters it in the table. The caller holds the gate.
+    /// Durably renames the copy to its final name, and enters it in the table. The caller holds the gate.
     fn install(&self, incoming: &Incoming) -> Result<(), StoreError> {
         let Incoming { chunk, epoch, len, volume, .. } = incoming;
         self.assert_gated(*chunk);
@@ -263,7 +266,7 @@ impl Incoming {
 
 impl Drop for Incoming {
     fn drop(&mut self) {
-        // Published, the path is gone. What cannot be removed is removed at the next start.
+        // After publication, the path no longer exists. If the removal fails, the next start removes the file.
         let _ = fs::remove_file(&self.path);
     }
 }

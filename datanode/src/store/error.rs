@@ -1,3 +1,5 @@
+//! The errors of the store, and their classification for peers.
+
 use std::io;
 use std::path::PathBuf;
 
@@ -6,7 +8,7 @@ use rustix::io::Errno;
 
 use super::chunk_file::ReadFault;
 
-/// Why the store did not do what it was asked.
+/// Why an operation of the store failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
     #[error("this datanode has no replica of chunk {0}")]
@@ -28,7 +30,7 @@ pub enum StoreError {
     Full(ChunkId),
     #[error("chunk {chunk}: checksum mismatch in the frame at byte {offset}")]
     WrongDigest { chunk: ChunkId, offset: u32 },
-    /// An open replica that has not got what was asked for.
+    /// An open replica is shorter than the request needs.
     #[error("the replica of chunk {chunk} has {here} bytes, but {asked} were requested")]
     Short { chunk: ChunkId, here: u32, asked: u32 },
     #[error("chunk {chunk} is damaged: {reason}")]
@@ -41,7 +43,7 @@ pub enum StoreError {
     VolumeFailed { path: PathBuf, reason: String },
     #[error("the volumes are still being scanned")]
     NotScanned,
-    /// Nothing that says anything about the disk: too many open files, for example.
+    /// An I/O error that does not indicate a disk fault, such as too many open files.
     #[error("{what}: {source}")]
     Io {
         what: &'static str,
@@ -55,7 +57,7 @@ impl StoreError {
         StoreError::Damaged { chunk, reason: fault.to_string() }
     }
 
-    /// What the peer should do about it.
+    /// The kind of error, which tells the peer how to react.
     pub fn kind(&self) -> ErrorKind {
         match self {
             StoreError::NotHere(_) | StoreError::Short { .. } | StoreError::Damaged { .. } => ErrorKind::BadReplica,
@@ -76,12 +78,12 @@ impl StoreError {
     }
 }
 
-/// Whether a write failed only because the disk, or somebody's share of it, is full.
+/// Whether a write failed only because the disk is full or a quota is exhausted.
 pub fn is_full(error: &io::Error) -> bool {
     [Errno::NOSPC, Errno::DQUOT].iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
 }
 
-/// Whether a file could not be opened for want of file handles, which says nothing about the disk.
+/// Whether an open failed for lack of file descriptors, which does not indicate a disk fault.
 pub fn is_shortage(error: &io::Error) -> bool {
     [Errno::MFILE, Errno::NFILE].iter().any(|errno| error.raw_os_error() == Some(errno.raw_os_error()))
 }

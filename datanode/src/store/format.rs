@@ -1,12 +1,12 @@
-//! The bytes of a chunk file, drawn in `FORMAT.md`. Pure: encodes and decodes, touches no disk.
+//! Encodes and decodes the parts of a chunk file, which `FORMAT.md` specifies. It does no I/O.
 
 use dfs_proto::limits::{CHUNK_FRAMES_MAX, CHUNK_MAX, FRAME_MAX};
 use dfs_proto::version::CHUNK_FILE_VERSION;
 use dfs_proto::{ChunkId, ClusterId, Epoch, FrameHeader};
 
-/// Bytes of one header slot; slot A lies at 0, slot B behind it.
+/// The size of one header slot. Slot A is at offset 0, and slot B follows it.
 pub const SLOT_LEN: usize = 512;
-/// Bytes of both slots together: what is read to open a file.
+/// The size of both slots, which are read when a file is opened.
 pub const SLOTS_LEN: usize = 2 * SLOT_LEN;
 /// Where the frame index starts.
 pub const INDEX_START: u64 = 4096;
@@ -23,14 +23,14 @@ const HEADER_KEY: &[u8; 32] = b"dfs chunk file header v1........";
 const CHECKED_LEN: usize = SLOT_LEN - 32;
 const ENTRY_CHECKED_LEN: usize = 48;
 
-/// What a replica is.
+/// The state of a replica.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum State {
-    /// Frames may follow those that are there.
+    /// More frames may be appended.
     Open,
     /// Ends at its committed length and never changes again.
     Sealed,
-    /// A frame does not match, or bytes are missing: waits for its delete order.
+    /// A frame fails its digest, or bytes are missing. The replica waits for its delete order.
     Damaged,
 }
 
@@ -40,17 +40,17 @@ pub struct Header {
     pub chunk: ChunkId,
     pub epoch: Epoch,
     pub state: State,
-    /// Frames below `len`; 0 while open.
+    /// The number of frames below `len`, or 0 while the replica is open.
     pub frames: u32,
-    /// Bytes of the chunk as it was sealed, or found damaged; 0 while open.
+    /// The chunk's length when it was sealed or found damaged, or 0 while it is open.
     pub len: u32,
-    /// Bytes from the start that were whole when the damage was found; 0 otherwise.
+    /// The length of the intact prefix when the damage was found, and otherwise 0.
     pub whole: u32,
-    /// Counts header writes from 1; the higher valid slot counts.
+    /// Numbers the header writes from 1. The valid slot with the higher generation is the current one.
     pub generation: u64,
 }
 
-/// Why a slot is no header.
+/// Why a slot does not hold a valid header.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum HeaderFault {
     #[error("the header is blank: the file was never completely written")]
@@ -69,7 +69,7 @@ impl Header {
         Header { cluster, chunk, epoch, state: State::Open, frames: 0, len: 0, whole: 0, generation: 1 }
     }
 
-    /// Where this header is written: the slot that does not hold the one before it.
+    /// The offset at which this header is written: that of the slot that does not hold the previous header.
     pub fn slot_offset(&self) -> u64 {
         if self.generation % 2 == 1 { 0 } else { SLOT_LEN as u64 }
     }
@@ -136,9 +136,9 @@ impl Header {
         if sound { Ok(header) } else { Err(HeaderFault::Damaged) }
     }
 
-    /// The header of a file: the valid slot with the higher generation.
+    /// The header of a file, which is the valid slot with the higher generation.
     ///
-    /// If neither is valid, the fault of the slot that says most.
+    /// If neither slot is valid, returns the more informative fault.
     pub fn newest(slots: &[u8]) -> Result<Header, HeaderFault> {
         if slots.len() != SLOTS_LEN {
             return Err(HeaderFault::Blank);
@@ -146,7 +146,7 @@ impl Header {
         let (a, b) = slots.split_at(SLOT_LEN);
         match (Header::decode(a), Header::decode(b)) {
             (Ok(a), Ok(b)) => Ok(if a.generation > b.generation { a } else { b }),
-            // A newer program has written this chunk: the older slot must not speak for it.
+            // A newer version has written this chunk, so the older slot is out of date and must not be used.
             (Err(HeaderFault::UnknownVersion(version)), _) | (_, Err(HeaderFault::UnknownVersion(version))) => {
                 Err(HeaderFault::UnknownVersion(version))
             }
@@ -175,7 +175,8 @@ pub fn encode_entry(chunk: ChunkId, number: u32, frame: &FrameHeader, synced: u3
     checked_entry(chunk, number, entry, synced)
 }
 
-/// The bytes of a note in the place of entry `number`, which has no frame yet: `synced` bytes have been synced.
+/// The bytes of a marker that `synced` bytes have been synced. It goes into the slot of entry `number`, which has no
+/// frame yet.
 pub fn encode_note(chunk: ChunkId, number: u32, synced: u32) -> [u8; ENTRY_LEN] {
     checked_entry(chunk, number, [0; ENTRY_LEN], synced)
 }
@@ -191,7 +192,7 @@ fn is_entry(chunk: ChunkId, number: u32, entry: &[u8]) -> bool {
     entry.len() == ENTRY_LEN && entry[ENTRY_CHECKED_LEN..] == entry_check(chunk, number, &entry[..ENTRY_CHECKED_LEN])
 }
 
-/// Reads index entry `number`; `None` if these bytes are not that entry of that chunk, or only a note.
+/// Decodes index entry `number`. Returns `None` if the bytes are a sync marker, or are not that entry of that chunk.
 pub fn decode_entry(chunk: ChunkId, number: u32, entry: &[u8]) -> Option<FrameHeader> {
     if !is_entry(chunk, number, entry) {
         return None;
@@ -207,8 +208,8 @@ pub fn decode_entry(chunk: ChunkId, number: u32, entry: &[u8]) -> Option<FrameHe
     sound.then_some(frame)
 }
 
-/// How many bytes of the chunk had been synced when entry `number`, or a note in its place, was written; `None` if
-/// these bytes are neither.
+/// The synced length that entry `number`, or a sync marker in its slot, records. Returns `None` if the bytes are
+/// neither.
 pub fn decode_synced(chunk: ChunkId, number: u32, entry: &[u8]) -> Option<u32> {
     is_entry(chunk, number, entry).then(|| u32::from_le_bytes(array(&entry[40..44])))
 }

@@ -50,7 +50,7 @@ impl Store {
         Ok(volumes.iter().filter(|volume| !record(volume, cluster)).count() == 0)
     }
 
-    /// As `join`, for a volume that comes while the datanode runs. The caller holds the register.
+    /// As `join`, for a volume that is added while the datanode runs. The caller holds the register's lock.
     pub(super) fn join_volume(&self, volume: &Volume) -> Result<(), ForeignVolume> {
         let Some(cluster) = *self.forming.lock() else { return Ok(()) };
         require_belonging(volume, cluster)?;

@@ -16,7 +16,7 @@ const SHORT_READS: Limits = Limits { bytes_max: 64 << 20, sweep_reads: 8192 };
 /// The indexes of about 30 full chunks. A stream leaves a chunk after 64 reads and does not come back.
 const LONG_READS: Limits = Limits { bytes_max: 8 << 20, sweep_reads: 256 };
 
-/// The memory of a cached index beside its entries.
+/// The memory that a cached index takes in addition to its entries.
 const OVERHEAD_BYTES: usize = 128;
 
 struct Limits {

@@ -1,4 +1,4 @@
-//! What a writer that is gone has left in a file's journal.
+//! Recovers the records that a vanished writer has left in a journal.
 
 use dfs_proto::limits::NOTED_RANGES_MAX;
 use dfs_proto::msg::session_journal::{LeftRecords, PENDING_BYTES_MAX};
@@ -11,17 +11,17 @@ use super::error::StoreError;
 use super::format::State;
 use super::volume::Volume;
 
-/// The notes of a replica that takes no more appends.
+/// The journal records of a replica that accepts no more appends.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LeftNotes {
-    /// In order, synced with their bytes.
+    /// The records in order. They and their data are synced.
     pub notes: Vec<Noted>,
-    /// Why there may have been more.
+    /// Why the list may be incomplete.
     pub fault: Option<String>,
 }
 
 impl Store {
-    /// Adds the encoded steps to the notes that `end_journal` has found in a session's journal.
+    /// Adds the encoded steps to the records that `end_journal` has found in a session's journal.
     pub(crate) fn read_records(
         &self,
         chunk: ChunkId,
@@ -29,7 +29,8 @@ impl Store {
         left: LeftNotes,
     ) -> Result<LeftRecords, StoreError> {
         let (mut records, mut room) = (Vec::new(), PENDING_BYTES_MAX as u64);
-        // The client has had the older ones applied before it wrote more than this.
+        // The client waits until older records are applied before it writes more than this limit, so those are not
+        // needed.
         for noted in left.notes.into_iter().rev() {
             let Some(rest) = room.checked_sub(noted.note.bytes()) else { break };
             room = rest;
@@ -50,13 +51,14 @@ impl Store {
         Ok(LeftRecords { chunk, records, is_whole: left.fault.is_none() })
     }
 
-    /// Ends the appends to an open chunk for good, syncs what is there, and finds the notes that name at least this
-    /// version of their file.
+    /// Permanently ends the appends to an open chunk, syncs it, and returns the records whose file version is at least
+    /// `version`.
     pub fn end_journal(&self, chunk: ChunkId, epoch: Epoch, version: u64) -> Result<LeftNotes, StoreError> {
         let _gate = self.gate(chunk);
         let writer = self.stop_writer(chunk);
         let replica = self.chunks.get(chunk).ok_or(StoreError::NotHere(chunk))?;
-        // A later one has all the notes too: namenodes that began anew from an older state count from there.
+        // A replica with a later epoch has all the records too. It occurs when the namenodes were restored to an older
+        // state, and count epochs from there.
         if replica.epoch < epoch {
             return Err(StoreError::StaleEpoch { chunk, here: replica.epoch, asked: epoch });
         }
@@ -77,7 +79,7 @@ impl Store {
                     return Ok(LeftNotes { notes, fault });
                 }
                 found.take(&bytes, &mut |noted| {
-                    // One more than a writer may leave: the last may have come to nothing.
+                    // This allows one record beyond the writer's limit, because the last one may have had no effect.
                     if noted.note.version >= version && ranges <= NOTED_RANGES_MAX {
                         ranges += noted.note.ranges.len();
                         notes.push(noted);
@@ -92,8 +94,8 @@ impl Store {
     }
 }
 
-/// After a restart an open replica ends at the first frame that does not match. What was synced behind that is gone: why
-/// there may be such bytes.
+/// Returns a reason if the replica may have lost synced bytes. After a restart, an open replica ends at the first frame
+/// that fails its digest, so any synced bytes after that frame are gone.
 fn cut_short(volume: &Volume, chunk: ChunkId, whole: u32) -> Option<String> {
     let file = ChunkFile::open(&volume.chunk_path(chunk), chunk);
     match file.map_err(ReadFault::from).and_then(|file| file.noted_synced()) {

@@ -1,22 +1,22 @@
-//! When a *late* replica is synced: the last of a chain, for whose disk no writer waits.
+//! Decides when to sync a lazily synced replica: one at the end of a chain, for whose disk no writer waits.
 //!
-//! An `fsync` wants the bytes on `min_copies` disks, and so many nodes of the chain see to that at once. What the nodes
-//! behind them hold is in their page caches by then. Their disks would only be in the way of the others' syncs, here or
-//! in a neighbouring chain, so they are left alone until the volume takes no more bytes for a moment; and not for long.
+//! An `fsync` needs the bytes on `min_copies` disks, so that many datanodes of the chain sync at once. The later
+//! datanodes have the bytes in their page caches by then. Their syncs would only delay the syncs that writers wait for,
+//! in this chain or another. They therefore sync when the volume is briefly idle, or after a bounded delay.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// A volume that was given no bytes for so long has time for its late replicas.
+/// A volume without appends for this long is idle, and syncs its lazily synced replicas.
 const QUIET: Duration = Duration::from_millis(500);
 
-/// Unsynced bytes are due after so long, and synced in the next round of that: about as long as a silent datanode is
-/// waited for before its replicas are copied.
+/// Unsynced bytes are due after this long, and the next round of syncs covers them. This is about as long as the leader
+/// waits for a silent datanode before it copies its replicas.
 const REST_MAX: Duration = Duration::from_secs(10);
 
-/// Whether a late replica that is unsynced since `since` need not be synced yet. `appended`: when its volume was last
-/// given bytes.
+/// Whether a lazily synced replica that has been unsynced since `since` can still wait. `appended` is the time of the
+/// last append to its volume.
 pub fn may_rest(since: Instant, appended: Instant, now: Instant) -> bool {
     now.duration_since(appended) < QUIET && now.duration_since(since) < REST_MAX
 }

@@ -1,4 +1,4 @@
-//! A chunk as a file, for readers on this machine.
+//! Opens chunk files for readers on this machine.
 
 use std::fs::File;
 
@@ -14,8 +14,9 @@ impl Store {
         self.chunks.get(chunk).is_some_and(|replica| replica.state == State::Sealed && replica.len == len)
     }
 
-    /// Opens a chunk for reading, with all frame headers that it has now. What is behind them in an open one belongs to
-    /// frames that nobody was told of yet. `NotSealed` for a damaged one, of which single frames may be good.
+    /// Opens a chunk for reading, and returns its current frame headers. In an open chunk, any bytes after those frames
+    /// have not been acknowledged yet. Fails with `NotSealed` for a damaged replica, although some of its frames may be
+    /// intact.
     pub fn local_file(&self, chunk: ChunkId) -> Result<(LocalChunk, File, Vec<FrameHeader>), StoreError> {
         let replica = self.check(chunk)?.ok_or_else(|| match self.is_scanned() {
             true => StoreError::NotHere(chunk),

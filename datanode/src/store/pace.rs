@@ -1,4 +1,4 @@
-//! How long syncs take on this node, for the leader to compare with other nodes.
+//! Measures this datanode's sync latency, which the leader compares with that of other datanodes.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,17 +7,17 @@ use dfs_proto::msg::node::Pace;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// What is older says nothing about how the node is now.
+/// Older samples do not reflect the current latency.
 const WINDOW: Duration = Duration::from_secs(10);
-/// Syncs kept: more change a decile no longer.
+/// The most samples that are kept. More would not change the decile.
 const KEPT: usize = 512;
 
-/// The syncs of the last ten seconds. A lock that is held for a few instructions.
+/// The syncs of the last ten seconds. Its lock is held only briefly.
 #[derive(Default)]
 pub struct PaceMeter(Mutex<VecDeque<(Instant, Duration)>>);
 
 impl PaceMeter {
-    /// Notes a sync that took `took` and ended at `ended`.
+    /// Records a sync that took `took` and ended at `ended`.
     pub fn note(&self, took: Duration, ended: Instant) {
         let mut syncs = self.0.lock();
         if syncs.len() == KEPT {
@@ -35,7 +35,7 @@ impl PaceMeter {
             syncs.iter().map(|(_, took)| *took).collect()
         };
         times.sort_unstable();
-        // The one that nine of ten do not exceed.
+        // The 90th percentile.
         let decile = times.get((times.len() * 9).div_ceil(10).saturating_sub(1));
         Pace { syncs: times.len() as u32, sync_ms: decile.map_or(0, |took| took.as_millis() as u32) }
     }

@@ -1,4 +1,4 @@
-//! The bytes of a compressed chunk file, drawn in `FORMAT.md`. Callers provide the reads and writes.
+//! Encodes and decodes a compressed chunk file, which `FORMAT.md` specifies. Callers provide the reads and writes.
 
 use std::io;
 use std::ops::Range;
@@ -16,13 +16,13 @@ pub const BLOCK_LEN: u32 = 64 << 10;
 const LEVEL: i32 = 3;
 const SAMPLED_BLOCKS: u32 = 16;
 
-/// Returns exactly so many bytes from this offset.
+/// Reads exactly the given number of bytes at the given offset.
 pub type Read<'a> = &'a dyn Fn(u64, usize) -> io::Result<Vec<u8>>;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Layout {
     pub frames: u32,
-    /// Of the plain bytes.
+    /// The length of the plain bytes.
     pub len: u32,
     pub file_len: u32,
 }

@@ -1,5 +1,4 @@
-//! Reading a range of a chunk. Digests are not checked here: they travel with the frames, and whoever
-//! reads checks them.
+//! Reads a range of a chunk. Digests are not checked here: they are sent with the frames, and the receiver checks them.
 
 use std::io;
 
@@ -15,26 +14,26 @@ use super::{Replica, Store};
 /// A request counts as cached if this many of its short ranges are.
 const PROBES: usize = 4;
 
-/// Goes through the frames that overlap a range. Holds the file: what is deleted meanwhile can be read on.
+/// Iterates over the frames that overlap a range. It keeps the file open, so it can continue after the replica is
+/// deleted.
 pub struct Reader {
     chunk: ChunkId,
     file: ChunkFile,
     replica: Replica,
     /// Number of the frame to read next.
     next: u32,
-    /// Where the frames that were given end, in the chunk.
+    /// The chunk offset at which the frames returned so far end.
     reached: u32,
-    /// Where the range ends, in the chunk.
+    /// The chunk offset at which the range ends.
     end: u32,
 }
 
 impl Store {
-    /// Opens `[offset, offset + len)` of a chunk for reading; what lies behind a sealed chunk's end is
-    /// left out.
+    /// Opens `[offset, offset + len)` of a chunk for reading. The range is clipped to the end of a sealed chunk.
     ///
-    /// `epoch` is the lowest that is good enough of a sealed one. An open replica lags by one between the commit that
-    /// seals the chunk and its own seal order, or for good if it is short or damaged; the bytes it has are the same, so
-    /// it serves what it has of the range, and `Short` if that is nothing.
+    /// `epoch` is the lowest acceptable epoch of a sealed replica. An open replica lags by one epoch between the commit
+    /// that seals the chunk and its own seal order, or permanently if it is short or damaged. Its bytes are the same,
+    /// so it serves as much of the range as it has, and fails with `Short` if that is nothing.
     pub fn reader(&self, chunk: ChunkId, epoch: Epoch, offset: u32, len: u32) -> Result<Reader, StoreError> {
         let replica = self.readable(chunk, self.check(chunk)?, epoch, offset, len)?;
         let file = self.open_to_read(chunk, &replica)?;
@@ -123,7 +122,7 @@ impl Store {
 }
 
 impl Reader {
-    /// What was known of the replica when it was opened.
+    /// The replica's state when the reader was opened.
     pub fn replica(&self) -> &Replica {
         &self.replica
     }
@@ -132,8 +131,8 @@ impl Reader {
         self.replica.state == State::Sealed
     }
 
-    /// Has the disk read the frames of several short ranges at the same time, instead of one after the other. The
-    /// ranges are offsets and lengths. This is only advice, so errors are left to the reads.
+    /// Prefetches the frames of several short ranges, so that the disk reads them concurrently. The ranges are offsets
+    /// and lengths. This is only advice, so errors are left to the reads.
     pub fn announce(&self, ranges: &[(u32, u32)]) {
         if self.file.layout().is_some() {
             return;
@@ -155,17 +154,17 @@ impl Reader {
         Ok(())
     }
 
-    /// Whether the frames that were given reach the end of the range.
+    /// Whether the frames returned so far reach the end of the range.
     pub fn is_complete(&self) -> bool {
         self.reached >= self.end
     }
 
-    /// Whether all frames of the range were given, or all that the replica has of it.
+    /// Whether the reader has returned all frames of the range that the replica has.
     pub fn is_done(&self) -> bool {
         self.next >= self.replica.frames || self.is_complete()
     }
 
-    /// The next frames of the range, about a mebibyte of them; `None` at its end.
+    /// The next frames of the range, about 1 MiB of them, or `None` at its end.
     pub fn next_batch(&mut self) -> Result<Option<Batch>, StoreError> {
         if self.is_done() {
             return Ok(None);

@@ -1,34 +1,33 @@
-//! What is believed of a chunk file, whatever happened to it. Reads only.
+//! Determines how much of a chunk file is valid after a crash or damage. It only reads.
 
 use dfs_proto::ChunkId;
 use dfs_proto::limits::CHUNK_FRAMES_MAX;
 
 use super::chunk_file::{BATCH_BYTES, ChunkFile, ReadFault};
 
-/// How far the frames of a file are known to be whole.
+/// The progress of a verification of a file's frames, from the first one on.
 #[derive(Debug, Default)]
 pub struct Walk {
-    /// Whole frames from the start of the chunk.
+    /// The number of intact frames at the start of the chunk.
     pub frames: u32,
-    /// Bytes in them.
+    /// The total length of those frames.
     pub len: u32,
-    /// Why the next frame is not whole; `None` if the walk has not met such a frame.
+    /// Why the next frame is not intact, or `None` if the walk has found no such frame.
     pub fault: Option<ReadFault>,
 }
 
 impl Walk {
-    /// Reads and verifies frames from the first one to the first that is not whole, or to frame number
-    /// `frames`.
+    /// Reads and verifies frames from the start, up to the first one that is not intact or up to frame number `frames`.
     ///
-    /// In an open chunk the number of frames is not known: with `limits::CHUNK_FRAMES_MAX` the walk
-    /// ends where the entries do, and `fault` says so (see `ReadFault::is_plain_end`).
+    /// The number of frames in an open chunk is unknown. With `limits::CHUNK_FRAMES_MAX`, the walk ends where the index
+    /// entries end, and `fault` shows that (see `ReadFault::is_plain_end`).
     pub fn whole(file: &ChunkFile, chunk: ChunkId, frames: u32) -> Walk {
         let mut walk = Walk::default();
         while walk.step(file, chunk, frames) {}
         walk
     }
 
-    /// Goes on by one batch; whether there is more to do.
+    /// Verifies one more batch, and returns whether the walk continues.
     pub fn step(&mut self, file: &ChunkFile, chunk: ChunkId, frames: u32) -> bool {
         if self.fault.is_none() && self.frames < frames {
             self.fault = self.batch(file, chunk, frames).err();
@@ -56,25 +55,24 @@ impl Walk {
     }
 }
 
-/// What there is behind the first frame that is not whole.
+/// What follows the first frame that is not intact.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Tail {
-    /// No frame that matches: as after a power cut in the middle of what was not synced.
+    /// No valid frame follows, as after a power cut during unsynced writes.
     Nothing,
-    /// The last frame that matches is the one below number `frames`, and ends at byte `end`. But nothing says that a
-    /// sync ever reached behind the first frame that is not whole: a power cut kept the later frame and not the earlier
-    /// one.
+    /// Valid frames follow. The last one is number `frames - 1`, and ends at byte `end`. Nothing shows that a sync ever
+    /// covered the bad frame, so a power cut has kept a later frame and lost an earlier one.
     Unsynced { frames: u32, end: u32 },
-    /// The same, and what is not whole had been synced. So it is damaged, and the frames behind it may be the last good
-    /// copy there is.
+    /// Valid frames follow, and the bad frame had been synced. It is therefore damaged, and the frames after it may be
+    /// the last good copy.
     Frames { frames: u32, end: u32 },
-    /// The disk could not say.
+    /// A read error prevented the check.
     Unreadable,
 }
 
 impl Tail {
-    /// Looks at every entry from number `walk.frames` on, and at the bytes of those that are valid; and at what was
-    /// synced.
+    /// Examines every index entry from number `walk.frames` on, the bytes of the valid ones, and the recorded synced
+    /// length.
     pub fn behind(file: &ChunkFile, chunk: ChunkId, walk: &Walk) -> Tail {
         let mut last = None;
         for number in walk.frames..CHUNK_FRAMES_MAX {
@@ -95,8 +93,7 @@ impl Tail {
 }
 
 impl ReadFault {
-    /// Whether a walk over an open chunk that ends like this has met nothing but the end of what was
-    /// written, as far as can be told.
+    /// Whether this fault, in a walk over an open chunk, appears to be only the end of the written data.
     pub fn is_plain_end(&self) -> bool {
         matches!(self, ReadFault::Entry(_) | ReadFault::Short(_))
     }

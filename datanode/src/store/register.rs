@@ -1,4 +1,4 @@
-//! `DATA_DIR/VOLUMES`: which volumes this node ever opened, so that one that is missing is missed.
+//! `DATA_DIR/VOLUMES`: the list of all volumes that this datanode has opened, by which it detects a missing one.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -8,12 +8,11 @@ use dfs_rpc::small_file;
 use serde::{Deserialize, Serialize};
 
 const NAME: &str = "VOLUMES";
-/// 1: path, disk, failed.
-/// 2: added, draining, retired. A file of 1 is one of 2.
-/// 3: mounted. A file of 2 is one of 3.
+/// Version 1 has `path`, `disk` and `failed`. Version 2 adds `added`, `draining` and `retired`, and version 3 adds
+/// `mounted`. A file of an older version is also valid as the newer one.
 const VERSION: u32 = 3;
 
-/// The file's content, rewritten whole with every change.
+/// The file's content. Every change rewrites the whole file.
 #[derive(Serialize, Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct Register {
@@ -30,19 +29,19 @@ pub struct Known {
     pub path: PathBuf,
     /// The disk number in the volume's `IDENTITY`, in hexadecimal.
     pub disk: String,
-    /// Why the volume was latched. An operator who has replaced or checked the disk takes it out.
+    /// Why the volume was marked as failed. An administrator removes this after replacing or checking the disk.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed: Option<String>,
-    /// Taken into use while the node ran: used at every start, whether the configuration names it or not.
+    /// The volume was added while the datanode ran. Every start opens it, even if the configuration does not list it.
     #[serde(default, skip_serializing_if = "is_false")]
     pub added: bool,
     /// Its replicas are being moved away.
     #[serde(default, skip_serializing_if = "is_false")]
     pub draining: bool,
-    /// Emptied and out of use, whether the configuration names it or not.
+    /// The volume has been drained and is no longer used, even if the configuration lists it.
     #[serde(default, skip_serializing_if = "is_false")]
     pub retired: bool,
-    /// It was on a disk of its own when it was opened last, and not on that of `/`.
+    /// When the volume was last opened, it was on its own disk and not on that of `/`.
     #[serde(default, skip_serializing_if = "is_false")]
     pub mounted: bool,
 }
@@ -51,12 +50,12 @@ fn is_false(flag: &bool) -> bool {
     !flag
 }
 
-/// What is known of a volume that was found.
+/// What the register knows about a volume that was found.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Found {
-    /// It is one of this node's, perhaps latched earlier for this reason.
+    /// The volume belongs to this datanode. It has a reason if it was marked as failed earlier.
     Known(Option<String>),
-    /// Another volume was at this place, and this one was never seen.
+    /// The volume is unknown, and the register has another volume at this path.
     Stranger,
 }
 
@@ -89,7 +88,7 @@ impl Register {
         self.volumes.iter().find(|known| known.path == path)
     }
 
-    /// Notes where a volume was found: for the first time, at its place, or at a new one.
+    /// Records where a volume was found. It may be new, at its known path, or at a new path.
     pub fn found(&mut self, path: &Path, disk: u64) -> io::Result<Found> {
         let disk = format!("{disk:016x}");
         let elsewhere = self.known(path).is_some_and(|known| known.disk != disk);
@@ -112,7 +111,7 @@ impl Register {
         Ok(Found::Known(failed))
     }
 
-    /// Remembers that a volume has failed. The first reason stays.
+    /// Records that a volume has failed. The first reason is kept.
     pub fn set_failed(&mut self, path: &Path, reason: &str) -> io::Result<()> {
         match self.volumes.iter_mut().find(|known| known.path == path) {
             Some(known) if known.failed.is_none() => known.failed = Some(reason.to_owned()),
@@ -121,7 +120,7 @@ impl Register {
         self.save()
     }
 
-    /// Changes what is noted of the volume at `path`, if there is one.
+    /// Changes the entry of the volume at `path`, if there is one.
     pub fn change(&mut self, path: &Path, change: impl FnOnce(&mut Known)) -> io::Result<()> {
         match self.volumes.iter_mut().find(|known| known.path == path) {
             Some(known) => change(known),
@@ -130,7 +129,7 @@ impl Register {
         self.save()
     }
 
-    /// Forgets the volume at `path`: another disk takes its place.
+    /// Removes the entry of the volume at `path`, because another disk replaces it.
     pub fn forget(&mut self, path: &Path) -> io::Result<()> {
         self.volumes.retain(|known| known.path != path);
         self.save()

@@ -1,4 +1,5 @@
-//! The start: fills the replica table from each volume's index, and from the chunk files that the index lacks.
+//! The scan at the start, which fills the replica table from each volume's index and from the chunk files that the
+//! index lacks.
 
 use std::io;
 use std::sync::Arc;
@@ -40,7 +41,7 @@ impl Store {
         let mut files = match volume.chunk_files() {
             Ok(files) => files,
             Err(error) => {
-                // A list that breaks off must not pass for a short one.
+                // An incomplete listing must not be mistaken for a volume with fewer replicas.
                 self.fail_volume(volume, format!("cannot list its chunk files: {error}"));
                 return;
             }
@@ -74,7 +75,7 @@ impl Store {
         }
         volume.index.scanned(files.len() as u64);
         volume.set_scanned();
-        // If it has failed on the way, what was found after that does not count either.
+        // If the volume failed during the scan, the replicas that were found afterwards are lost too.
         if volume.check().is_err() {
             self.chunks.lose_volume(volume.number);
         }
@@ -182,7 +183,7 @@ impl Store {
         unreadable_replica(volume)
     }
 
-    /// Finds out what one file is. Fails only if the process is out of file descriptors.
+    /// Determines the state of one chunk file. Fails only if the process is out of file descriptors.
     fn examine(&self, volume: &Volume, chunk: ChunkId, inode: u64) -> io::Result<Replica> {
         #[cfg(test)]
         self.faults.examined.fetch_add(1, Ordering::Relaxed);
@@ -222,25 +223,26 @@ impl Store {
         })
     }
 
-    /// An open chunk is worth its whole frames. Nothing is cut: that waits for the seal order.
+    /// An open replica consists of its intact frames. The file is not truncated until the seal order arrives.
     fn examine_open(&self, volume: &Volume, chunk: ChunkId, file: &ChunkFile, replica: Replica) -> Replica {
         let walk = Walk::whole(file, chunk, CHUNK_FRAMES_MAX);
         if let Some(fault) = walk.fault.filter(|fault| !fault.is_plain_end()) {
             info!(%chunk, len = walk.len, %fault, "open replica ends with a partially written frame");
         }
-        // After a kill the frames may be in memory only. A failure latches the volume.
+        // After the process was killed, the frames may be only in the page cache. A failed sync marks the volume as
+        // failed.
         if let Err(error) = self.sync(volume, file) {
             warn!(%chunk, %error, "cannot sync the replica");
         }
         Replica { state: State::Open, frames: walk.frames, len: walk.len, whole: walk.len, ..replica }
     }
 
-    /// A sealed chunk has been verified before: only its length is checked, the scrubber does the rest.
+    /// A sealed replica has been verified before, so only its length is checked. The scrubber checks the rest.
     fn examine_sealed(&self, chunk: ChunkId, file: &ChunkFile, replica: Replica) -> Replica {
         match file.data_len() {
             Ok(found) if found == u64::from(replica.len) => replica,
             Ok(found) if found > u64::from(replica.len) => {
-                // The seal was interrupted before the cut. The cut only gives room back.
+                // The seal was interrupted before it truncated the file. Truncating only frees space.
                 if let Err(error) = file.cut(replica.len) {
                     warn!(%chunk, %error, "cannot truncate a sealed replica to its length");
                 }

@@ -1,4 +1,4 @@
-//! The end of a replica's changes: sealed where the namenode says, found damaged, or deleted.
+//! Ends the changes to a replica: seals it at the length that the leader orders, marks it as damaged, or deletes it.
 
 use std::io;
 use std::sync::Arc;
@@ -20,30 +20,30 @@ use super::volumes::Moved;
 use super::{Access, Store};
 use crate::clock;
 
-/// What a seal order led to.
+/// The result of a seal order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Sealed {
     Now,
-    /// It was sealed at this length and epoch before.
+    /// The replica was already sealed at this length and epoch.
     Before,
-    /// The replica has a higher epoch: the order is old.
+    /// The order is stale, because the replica has a higher epoch.
     Outdated,
 }
 
-/// What a delete order led to.
+/// The result of a delete order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Deleted {
-    /// In the trash, or it was not here.
+    /// The replica is in the trash, or did not exist.
     Gone,
-    /// The replica has a higher epoch: the order is old.
+    /// The order is stale, because the replica has a higher epoch.
     Outdated,
 }
 
 impl Store {
-    /// Ends the chunk at `len`, cuts what lies behind, and takes the epoch. Durable when it returns.
+    /// Seals the chunk at `len` with the given epoch, and truncates the rest. The seal is durable when this returns.
     ///
-    /// `NotHere` or `Damaged` if this replica cannot be what the order says; `Short` if all that is wrong with it is
-    /// that it has less: then it stays open, and an order that says less seals it.
+    /// Fails with `NotHere` or `Damaged` if the replica cannot satisfy the order. Fails with `Short` if it is intact
+    /// but too short. It then stays open, and an order with a shorter length can seal it.
     pub fn seal(&self, chunk: ChunkId, epoch: Epoch, len: u32) -> Result<Sealed, StoreError> {
         let longer = self.check(chunk)?.filter(|old| old.state == State::Sealed && old.epoch <= epoch && old.len > len);
         if let Some(old) = longer
@@ -104,7 +104,7 @@ impl Store {
             return Ok(Sealed::Outdated);
         }
         let writer = self.stop_writer(chunk);
-        // Read after the writer was stopped: nothing is appended behind this.
+        // The writer has been stopped, so this length is final.
         let replica = self.chunks.get(chunk).ok_or(StoreError::NotHere(chunk))?;
         if replica.state == State::Damaged && !replica.was_found_short() {
             return Err(StoreError::Damaged { chunk, reason: "a frame failed its checksum".into() });
@@ -159,11 +159,12 @@ impl Store {
         Ok(Sealed::Now)
     }
 
-    /// Finds out from the disk what a replica is worth that has fewer bytes than it should, or had before. If it has
-    /// `len` by now it is an open one with that many or more. The caller holds the gate and has stopped the writer.
+    /// Verifies from the disk a replica that has fewer bytes than it should have, or than it had before. If it does
+    /// have `len` bytes, it is returned as an open replica of at least that length. The caller holds the gate and has
+    /// stopped the writer.
     ///
-    /// One that merely ends early must be told from one with damage in the middle: behind damage there may be frames
-    /// that were promised and that nobody else has.
+    /// A replica that only ends early must be distinguished from one that is damaged in the middle. The frames after
+    /// the damage may have been acknowledged, and may be the only copy.
     fn read_again(&self, chunk: ChunkId, file: &ChunkFile, replica: &Replica, len: u32) -> Result<Replica, StoreError> {
         file.forget_cached();
         let walk = Walk::whole(file, chunk, CHUNK_FRAMES_MAX);
@@ -222,19 +223,19 @@ impl Store {
         Ok(Deleted::Gone)
     }
 
-    /// Takes a replica out of the table and its file out of the way. The caller holds the gate.
+    /// Removes a replica from the table and moves its file to the trash. The caller holds the gate.
     pub(super) fn discard(&self, chunk: ChunkId, replica: &Replica) -> Result<(), StoreError> {
         self.assert_gated(chunk);
         self.stop_writer(chunk);
         let volume = &self.volume_of(replica);
-        // A failed volume is not written to. If it ever comes back, so does the replica with its old
-        // epoch, and is deleted then.
+        // The store never writes to a failed volume. If the volume returns, the replica reappears with its old epoch
+        // and is deleted then.
         if volume.check().is_ok() {
             let moved = self.write(volume, || match volume.move_to_trash(chunk, replica.epoch, clock::now_s()) {
                 Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
                 other => other,
             });
-            // The latch was thrown by this very move: the table need not wait for it.
+            // If this move made the volume fail, the replica is still removed from the table.
             if !matches!(moved, Err(StoreError::VolumeFailed { .. })) {
                 moved?;
             }
@@ -244,8 +245,8 @@ impl Store {
         Ok(())
     }
 
-    /// Marks a replica as damaged behind its first `whole` bytes, if it is still the one that was
-    /// examined. An open one may have grown since, and keeps what it has by now. Takes the gate.
+    /// Marks a replica as damaged after its first `whole` bytes, if it is still the one that was examined. An open
+    /// replica may have grown since, and keeps its current length. This method takes the gate.
     pub(super) fn found_damaged(&self, chunk: ChunkId, examined: &Replica, whole: u32, reason: &str) -> bool {
         let _gate = self.gate(chunk);
         let same =
@@ -259,8 +260,8 @@ impl Store {
         true
     }
 
-    /// Marks a replica as damaged, in the table and as well as may be in its file, so that it stays so
-    /// over a restart. The caller holds the gate.
+    /// Marks a replica as damaged in the table and, if possible, in its file, so that the mark survives a restart. The
+    /// caller holds the gate.
     fn condemn(&self, chunk: ChunkId, replica: &Replica, whole: u32, reason: &str) {
         self.assert_gated(chunk);
         // A replica that cannot be read because its disk was unmounted may be intact.
@@ -300,13 +301,13 @@ impl Store {
     /// Writes a header into the slot that does not hold the current one, durably.
     fn write_next_header(&self, volume: &Volume, file: &ChunkFile, header: &Header) -> Result<(), StoreError> {
         let current = file.read_header().map_err(|source| StoreError::Io { what: "reading a header", source })?;
-        // A file whose header cannot be read gets one in slot A: there is nothing to keep.
+        // If no header can be read, there is nothing to preserve, and the new one goes into slot A.
         let generation = current.map_or(1, |current| current.generation + 1);
         self.write(volume, || file.write_header(&Header { generation, ..*header }))?;
         self.sync(volume, file)
     }
 
-    /// From here on nothing is appended to the chunk.
+    /// Stops the chunk's writer. Nothing is appended after this returns.
     pub(super) fn stop_writer(&self, chunk: ChunkId) -> Option<Arc<OpenChunk>> {
         let writer = self.open.lock().get(&chunk).cloned();
         if let Some(open) = &writer {
@@ -315,7 +316,8 @@ impl Store {
         writer
     }
 
-    /// A replica's file cannot be opened: gone is damaged, the rest depends. The caller holds the gate.
+    /// Handles a failure to open a replica's file. A missing file makes the replica damaged, a lack of file descriptors
+    /// is transient, and any other error is a disk error. The caller holds the gate.
     fn unopened(&self, chunk: ChunkId, replica: &Replica, source: io::Error) -> StoreError {
         if source.kind() == io::ErrorKind::NotFound {
             let reason = "its file is missing".to_owned();
@@ -329,7 +331,7 @@ impl Store {
     }
 }
 
-/// The number of frames below `len`, which must be where a frame ends.
+/// The number of frames below `len`, which must be a frame boundary.
 fn boundary(file: &ChunkFile, replica: &Replica, len: u32) -> Result<u32, ReadFault> {
     if len == replica.len {
         return Ok(replica.frames);

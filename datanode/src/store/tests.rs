@@ -1,4 +1,4 @@
-//! The store's promises, on real files: what survives a crash, what is noticed, what is refused.
+//! Tests the store's guarantees on real files: what survives a crash, which damage it detects, and what it refuses.
 
 mod adoption;
 mod classes;
@@ -36,7 +36,7 @@ const CHUNK: ChunkId = ChunkId(0x1234);
 const FIRST: Epoch = Epoch(1);
 const SECOND: Epoch = Epoch(2);
 
-/// A datanode's folders, which can be opened again and again as after a crash.
+/// A datanode's directories, which a test can reopen as if after a crash.
 struct Rig {
     _dir: TempDir,
     config: Config,
@@ -81,7 +81,7 @@ impl Rig {
     }
 }
 
-/// Frames of these lengths from byte 0 on, each with other bytes.
+/// Frames of these lengths from offset 0, each with different bytes.
 fn frames(chunk: ChunkId, lens: &[u32]) -> Vec<(FrameHeader, Bytes)> {
     let mut offset = 0;
     let mut frames = Vec::new();
@@ -97,7 +97,7 @@ fn end(frames: &[(FrameHeader, Bytes)]) -> u32 {
     frames.last().map_or(0, |(frame, _)| frame.end())
 }
 
-/// Everything that is served of a chunk, each frame checked as a reader would.
+/// Reads the whole chunk, and verifies each frame as a client would.
 fn read_all(store: &Store, chunk: ChunkId) -> Result<Vec<(FrameHeader, Bytes)>, StoreError> {
     let len = store.get(chunk).unwrap().len;
     let mut reader = store.reader(chunk, FIRST, 0, len)?;
@@ -120,12 +120,12 @@ fn sealed(store: &Store, frames: &[(FrameHeader, Bytes)]) {
     assert_eq!(store.seal(CHUNK, SECOND, end(frames)).unwrap(), Sealed::Now);
 }
 
-/// Some go past the page cache, and some do not.
+/// Some of the writes bypass the page cache, and some do not.
 #[test]
 fn large_and_small_writes_of_one_chunk_are_read_back_also_after_a_crash() {
     let rig = Rig::with_volumes(1);
     let large = [FRAME_MAX; 24];
-    // The fourth begins where no page does.
+    // The fourth write is not page-aligned.
     let writes: [&[u32]; 5] = [&large, &[4096], &large, &[100], &large];
     let all = frames(CHUNK, &writes.concat());
     let store = rig.open();
@@ -150,7 +150,7 @@ fn is_cached(file: &File, at: u64) -> bool {
     preadv2(file, &mut [IoSliceMut::new(&mut byte)], at, ReadWriteFlags::NOWAIT) == Ok(1)
 }
 
-/// From the fifth on, syncs of a little find the blocks there that they write to.
+/// From the fifth small sync on, the blocks that it writes are already allocated.
 #[test]
 fn a_chunk_that_is_synced_a_little_at_a_time_does_not_grow_each_time() {
     let rig = Rig::with_volumes(1);
@@ -175,11 +175,11 @@ fn a_chunk_that_is_synced_a_little_at_a_time_does_not_grow_each_time() {
     assert_eq!(fs::metadata(rig.file(CHUNK)).unwrap().len(), data_offset(end(&all[..7])));
 }
 
-/// Zeros may still be in the page cache, and would be written over what goes past it.
+/// The zeros may still be in the page cache, and their write-back would overwrite a direct write.
 #[test]
 #[ignore = "needs direct writes in the temporary directory; `cargo xtask test` runs it"]
 fn a_large_write_that_begins_where_zeros_are_goes_through_the_page_cache() {
-    // Not in memory, where everything is cached.
+    // This needs a real disk, because a file system in memory caches everything.
     let rig = Rig::in_folder(tempfile::tempdir().unwrap(), 1);
     let store = rig.open();
     let cached = |small: usize| {
@@ -199,7 +199,7 @@ fn a_large_write_that_begins_where_zeros_are_goes_through_the_page_cache() {
     }
 }
 
-/// The kernel writes what is in the page cache when it sees fit, and a sync of it would make the writer wait for nothing.
+/// The kernel writes back the page cache by itself, and an early sync of it would only delay the writer.
 #[test]
 #[ignore = "needs direct writes in the temporary directory; `cargo xtask test` runs it"]
 fn only_what_went_past_the_page_cache_is_synced_before_anybody_asks() {
@@ -517,13 +517,13 @@ fn every_disk_error_during_a_seal_leaves_a_replica_that_can_still_be_sealed() {
     }
 }
 
-/// A file whose folder is not synced may be gone after a power cut, whatever was synced in it.
+/// A synced file can vanish in a power cut unless its directory is synced too.
 #[test]
 fn nothing_is_ready_before_its_folder_is_synced() {
     for folder in [false, true] {
         let rig = Rig::with_volumes(1);
         let store = rig.open();
-        // The file is synced first, and then its folder.
+        // The file is synced first, and then its directory.
         store.faults.plan_after(Access::Sync, usize::from(folder), Errno::IO);
         assert!(
             matches!(store.create(CHUNK, FIRST, SyncPace::Prompt), Err(StoreError::VolumeFailed { .. })),
@@ -644,7 +644,7 @@ fn a_second_copy_of_a_chunk_is_refused_until_the_first_is_over() {
     let mut first = store.begin_copy(CHUNK, FIRST, 1200).unwrap();
     store.copy_frames(&mut first, &frames[..1]).unwrap();
     assert!(matches!(store.begin_copy(CHUNK, SECOND, 1200), Err(StoreError::Copying(CHUNK))));
-    // Being refused leaves the one that is under way alone.
+    // The refusal does not affect the copy in progress.
     assert!(matches!(store.begin_copy(CHUNK, SECOND, 1200), Err(StoreError::Copying(CHUNK))));
     store.copy_frames(&mut first, &frames[1..]).unwrap();
     store.publish(first).unwrap();

@@ -100,8 +100,8 @@ impl Store {
             .map_err(|source| StoreError::Io { what: "emptying the trash", source })
     }
 
-    /// A directory on each working volume from which the next start removes temporary files.
-    /// Each follows the path of its volume.
+    /// The path of each working volume, paired with a directory on it from which the next start removes temporary
+    /// files.
     pub fn scratch_directories(&self) -> Vec<(PathBuf, PathBuf)> {
         self.working_volumes().map(|volume| (volume.path().to_owned(), volume.incoming_dir())).collect()
     }

@@ -1,4 +1,4 @@
-//! Reading a replica again from the disk, frame by frame; in the running node, and offline.
+//! Verifies a replica on disk frame by frame, in a running datanode or offline.
 
 use std::fmt;
 use std::io;
@@ -18,7 +18,7 @@ use super::{Form, Replica, Store};
 use crate::clock;
 use crate::monitoring::events::TOTALS;
 
-/// A verification under way: goes on step by step, so that its caller sets the pace.
+/// A verification in progress. It advances in steps, so that its caller controls the rate.
 pub struct Verification {
     chunk: ChunkId,
     examined: Replica,
@@ -37,15 +37,15 @@ pub enum Verdict {
         epoch: Epoch,
         reason: String,
     },
-    /// The replica was sealed, replaced or deleted meanwhile: nothing is said about it.
+    /// The replica was sealed, replaced or deleted meanwhile, so there is no result.
     Changed,
 }
 
 impl Store {
-    /// Begins to read a replica again, from the disk and not from the page cache.
+    /// Starts to verify a replica, which is read from the disk and not from the page cache.
     pub fn begin_verification(&self, chunk: ChunkId) -> Result<Verification, StoreError> {
         let examined = self.check(chunk)?.ok_or(StoreError::NotHere(chunk))?;
-        // Even if it can be read: nothing on a failed volume counts.
+        // A replica on a failed volume does not count, even if it is readable.
         if examined.lost {
             self.volume_of(&examined).check()?;
         }
@@ -71,13 +71,13 @@ impl Store {
         }
     }
 
-    /// Verifies about a mebibyte more; whether there is more to do.
+    /// Verifies about 1 MiB more, and returns whether any bytes remain.
     pub fn step_verification(&self, verification: &mut Verification) -> bool {
         let Verification { chunk, examined, file, walk } = verification;
         walk.step(file, *chunk, examined.frames)
     }
 
-    /// Draws the conclusion, and keeps it: the time of a success, the mark of a failure.
+    /// Returns the verdict and records it: the time of a success, or the mark of damage.
     pub fn end_verification(&self, verification: Verification) -> Verdict {
         let Verification { chunk, examined, file, walk } = verification;
         let epoch = examined.epoch;
@@ -124,17 +124,17 @@ fn describes(header: &Header, replica: &Replica) -> bool {
         == (State::Sealed, replica.epoch, replica.len, replica.frames)
 }
 
-/// What `dfs datanode verify FILE` says; `Display` prints it.
+/// The result of `dfs datanode verify FILE`, which `Display` prints.
 #[derive(Clone, Debug)]
 pub struct FileReport {
     pub path: PathBuf,
     /// The format version of the file.
     pub version: u16,
     pub header: Header,
-    /// Whole frames from the start, and the bytes in them.
+    /// The number of intact frames at the start of the chunk, and their total length.
     pub frames: u32,
     pub whole: u32,
-    /// Everything that is wrong; empty is healthy. An open chunk that ends in a torn tail is healthy.
+    /// The problems found. The list is empty for a healthy file, which includes an open chunk with a torn tail.
     pub problems: Vec<String>,
 }
 
@@ -153,7 +153,7 @@ pub enum VerifyError {
 /// Reads a chunk file without a running node and verifies every frame. Changes nothing.
 pub fn verify_file(path: &Path) -> Result<FileReport, VerifyError> {
     let io = |source| VerifyError::Io { path: path.to_owned(), source };
-    // The header says which chunk it is, and reading it needs no id.
+    // The header contains the chunk's ID, and can be read without knowing it.
     let probe = ChunkFile::open_read_only(path, ChunkId(0)).map_err(io)?;
     let header = probe.read_header().map_err(io)?;
     let header = header.map_err(|fault| VerifyError::Header { path: path.to_owned(), fault })?;

@@ -1,4 +1,4 @@
-//! One volume: its folders, its room, its trash, and the latch that a disk error throws.
+//! One volume: its directories, its free space, its trash, and the failure flag that a disk error sets.
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
@@ -21,62 +21,62 @@ use super::error::StoreError;
 use super::index::{self, Index};
 use super::trash::Trash;
 
-/// Folders under `chunks/`, so that none grows beyond what every file system handles well.
+/// The number of directories under `chunks/`. It keeps each one small enough for any file system.
 const FANOUT: u64 = 256;
 
-/// What room is taken for.
+/// What space is reserved for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Purpose {
-    /// Bytes that are new here; they leave the reserve alone.
+    /// New data, which may not use the reserve.
     Data,
-    /// What lives in mostly dead chunks. It may have the reserve: it makes more room than it takes, and without it the
-    /// disk would stay full of dead bytes.
+    /// The live data of mostly dead chunks. It may use the reserve, because compaction frees more space than it takes.
+    /// Otherwise a full disk would stay full of dead data.
     Compaction,
 }
 
-/// A folder that holds chunks.
+/// A directory that holds chunks.
 pub struct Volume {
-    /// Its place among the node's volumes.
+    /// The volume's index in the datanode's list.
     pub number: usize,
     path: PathBuf,
     /// Holds `chunks`, `incoming` and `trash`. It differs from `path` if the volume is encrypted.
     contents: PathBuf,
     /// Why the last attempt to unlock an absent volume failed.
     locked: Mutex<Option<String>>,
-    /// Holds the folder's lock; `None` if it could not be opened, and once it is out of use.
+    /// Holds the directory's lock. It is `None` if the directory could not be opened, or is no longer in use.
     home: Mutex<Option<Home>>,
-    /// Device and inode of the folder's `IDENTITY` when it was opened; `None` if it was not.
+    /// The device and inode of the directory's `IDENTITY` when the volume was opened, or `None` if it was not opened.
     identity: Option<(u64, u64)>,
     /// It was missing or locked when the node started.
     is_absent: bool,
     /// All its replicas have been entered into the table.
     scanned: AtomicBool,
-    /// Out of use: emptied, or replaced by another disk. Keeps its number.
+    /// The volume has been drained, or replaced by another disk. It keeps its number.
     retired: AtomicBool,
     failed: OnceLock<String>,
     pub bulk: Arc<Bulk>,
-    /// When a writer last appended to a chunk here; at the start, when the volume was opened.
+    /// When a writer last appended to a chunk here. Initially it is the time at which the volume was opened.
     last_append: Mutex<Instant>,
-    /// Takes nothing new: its replicas are being moved away.
+    /// The volume accepts no new replicas, and its replicas are being moved away.
     draining: AtomicBool,
     reserve_bytes: u64,
     /// See `file_system_of`.
     pub file_system: Option<String>,
     total_bytes: AtomicU64,
-    /// Bytes free on the file system when last asked, less what was written since.
+    /// The file system's free bytes at the last query, minus the bytes written since.
     room_bytes: AtomicU64,
     pub trash: Trash,
     pub index: Index,
 }
 
 impl Volume {
-    /// Takes an identified folder into use: makes what is missing in it and removes unfinished copies.
+    /// Opens a volume whose identity has been checked. It creates missing subdirectories and removes unfinished copies.
     pub fn open(number: usize, home: Home, reserve_bytes: u64) -> io::Result<Volume> {
         let (path, contents) = (home.path().to_owned(), home.contents());
         for folder in ["chunks", "incoming", "trash"] {
             let folder = contents.join(folder);
             fs::create_dir_all(&folder)?;
-            // Files of all users: a disk's own folder is open to everybody, as a rule.
+            // The chunks hold the files of all users, and the root directory of a disk is usually world-readable.
             fs::set_permissions(&folder, Permissions::from_mode(0o700))?;
         }
         for number in 0..FANOUT {
@@ -99,12 +99,12 @@ impl Volume {
         Ok(volume)
     }
 
-    /// A volume whose folder is not there, or has nothing in it: its disk may yet be mounted.
+    /// A volume whose directory is missing or empty. Its disk may be mounted later.
     pub fn absent(number: usize, path: PathBuf, reason: String) -> Volume {
         Volume { is_absent: true, ..Volume::failed(number, path, reason) }
     }
 
-    /// Whether the folder of an absent volume has become one of a node.
+    /// Whether the directory of an absent volume now has an identity and is unlocked.
     pub fn has_come(&self) -> bool {
         self.is_awaited() && identity_of(&self.path).is_ok() && !self.lacks_key() && self.locked().is_none()
     }
@@ -126,7 +126,7 @@ impl Volume {
         encryption::is_locked(&self.path).unwrap_or(false)
     }
 
-    /// A volume that cannot be used, kept to be reported.
+    /// An unusable volume, which is kept so that it can be reported.
     pub fn failed(number: usize, path: PathBuf, reason: String) -> Volume {
         let volume = Volume::unopened(number, path.clone(), path, 0);
         let _ = volume.failed.set(reason);
@@ -217,7 +217,7 @@ impl Volume {
         !self.is_draining() && self.check().is_ok()
     }
 
-    /// Refuses if the volume has failed or is out of use. Asked before every write and before every acknowledgement.
+    /// Fails if the volume has failed or is retired. The store calls this before every write and every acknowledgement.
     pub fn check(&self) -> Result<(), StoreError> {
         let retired = (!self.is_in_use()).then(|| "it has been retired".to_owned());
         match self.failed.get().cloned().or(retired) {
@@ -243,27 +243,27 @@ impl Volume {
         dir.sync_all()
     }
 
-    /// Whether it is one of the node's volumes at all, working or not.
+    /// Whether the volume still belongs to the datanode, even if it has failed.
     pub fn is_in_use(&self) -> bool {
         !self.retired.load(Ordering::Acquire)
     }
 
-    /// Takes it out of use and lets go of the folder, so that something else may take its place.
+    /// Retires the volume and unlocks its directory, so that another volume can take its path.
     pub fn retire(&self) {
         self.retired.store(true, Ordering::Release);
         self.release();
     }
 
-    /// Lets go of a failed volume's folder, so that it can be opened anew.
+    /// Unlocks a failed volume's directory, so that it can be opened again.
     pub fn release(&self) {
         self.home.lock().take();
     }
 
-    /// Looks whether the folder is still what was opened, and can be written. A disk that was pulled out or unmounted
-    /// leaves an empty folder, or none; one with an error the kernel may have remounted read-only.
+    /// Checks that the directory is still the one that was opened, and is writable. A disk that was pulled or unmounted
+    /// leaves an empty or missing directory. The kernel may remount a disk read-only after an error.
     ///
     /// # Errors
-    /// Why nothing on it may be believed any more.
+    /// Returns the reason why the volume can no longer be trusted.
     pub fn probe(&self) -> Result<(), String> {
         match identity_of(&self.path) {
             Ok(found) if Some(found) == self.identity => {}
@@ -280,7 +280,7 @@ impl Volume {
         if stat.f_flag.contains(StatVfsMountFlags::RDONLY) {
             return Err("its file system is mounted read-only".to_owned());
         }
-        // A file system that has shut itself off after an error does not say so; the smallest change shows it.
+        // A file system that has shut down after an error does not report that, but any write reveals it.
         match self.touch() {
             Err(error) if !super::error::is_full(&error) && !super::error::is_shortage(&error) => {
                 Err(format!("its file system is not writable: {error}"))
@@ -289,7 +289,7 @@ impl Volume {
         }
     }
 
-    /// Sets the time of the folder's lock file.
+    /// Updates the timestamp of the directory's lock file.
     fn touch(&self) -> io::Result<()> {
         let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
         let times = Timestamps { last_access: now, last_modification: now };
@@ -304,8 +304,8 @@ impl Volume {
         self.draining.store(draining, Ordering::Release);
     }
 
-    /// Throws the latch: nothing on this volume is acknowledged again by this process. Whether this
-    /// call was the first.
+    /// Marks the volume as failed, after which this process acknowledges nothing on it. Returns whether this was the
+    /// first such call.
     pub fn latch(&self, reason: String) -> bool {
         let first = self.failed.set(reason.clone()).is_ok();
         if first {
@@ -314,7 +314,7 @@ impl Volume {
         first
     }
 
-    /// Bytes that new frames may take, trash included, which makes way for them.
+    /// The bytes available for new frames. This includes the trash, which is purged when space is needed.
     pub fn free_bytes(&self) -> u64 {
         let free = self.room_bytes.load(Ordering::Relaxed) + self.trash.bytes();
         if self.failed.get().is_some() { 0 } else { free.saturating_sub(self.reserve()) }
@@ -326,7 +326,7 @@ impl Volume {
         self.free_bytes() < least
     }
 
-    /// Takes `bytes` of the room, emptying the trash for it if need be.
+    /// Reserves `bytes` of free space, and purges the trash if necessary.
     pub fn take_room(&self, bytes: u64, purpose: Purpose) -> Result<(), StoreError> {
         let reserve = match purpose {
             Purpose::Data => self.reserve(),
@@ -343,7 +343,7 @@ impl Volume {
         }
     }
 
-    /// Asks the file system how much is free.
+    /// Queries the file system's free space.
     pub fn refresh_room(&self) -> io::Result<()> {
         let stat = rustix::fs::statvfs(&self.path)?;
         self.total_bytes.store(stat.f_blocks * stat.f_frsize, Ordering::Relaxed);
@@ -368,7 +368,7 @@ impl Volume {
         self.trash.put(&self.chunk_path(chunk), format!("{now_s}-{:016x}-{epoch}.chunk", chunk.0), now_s)
     }
 
-    /// Removes what has lain in the trash since before `before_s`. Returns the bytes freed.
+    /// Purges the files that were moved to the trash before `before_s`. Returns the bytes freed.
     pub fn empty_trash(&self, before_s: u64) -> io::Result<u64> {
         let mut freed = 0;
         while let Some(bytes) = self.trash.purge_oldest(before_s)? {
@@ -395,20 +395,21 @@ impl Volume {
         }
     }
 
-    /// What is left free: as configured, but a small volume must stay usable.
+    /// The space to leave free: the configured reserve, capped so that a small volume stays usable.
     fn reserve(&self) -> u64 {
         self.reserve_bytes.min(self.total_bytes.load(Ordering::Relaxed) / RESERVE_SHARE)
     }
 }
 
-/// Whether a folder is on the file system of `/`, or would be if it were made.
+/// Whether a directory is on the file system of `/`, or would be if it were created.
 pub fn is_on_system_disk(path: &Path) -> bool {
     let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
     path.ancestors().find_map(device) == device(Path::new("/"))
 }
 
-/// A name that two folders have in common only if they share their space. It consists of the kernel's boot ID, the device, and
-/// the highest directory above with the same device and size. That tells apart the project quotas of one file system.
+/// A name that two directories have in common only if they share their space. It consists of the kernel's boot ID, the
+/// device, and the highest ancestor with the same device and size. That distinguishes the project quotas of one file
+/// system.
 fn file_system_of(path: &Path) -> io::Result<String> {
     let space = |path: &Path| -> io::Result<(u64, u64)> {
         Ok((fs::metadata(path)?.dev(), rustix::fs::statvfs(path)?.f_blocks))
@@ -419,13 +420,13 @@ fn file_system_of(path: &Path) -> io::Result<String> {
     Ok(format!("{}-{:016x}-{:016x}", boot.trim(), own.0, fs::metadata(top.unwrap_or(&path))?.ino()))
 }
 
-/// Tells the folder that was opened from one that has taken its place.
+/// Distinguishes the directory that was opened from one that has replaced it.
 fn identity_of(path: &Path) -> io::Result<(u64, u64)> {
     let found = fs::metadata(path.join("IDENTITY"))?;
     Ok((found.dev(), found.ino()))
 }
 
-/// Makes names that were created in, or moved into, a folder survive a power cut.
+/// Makes the entries that were created in a directory, or moved into it, durable.
 pub fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }

@@ -1,5 +1,5 @@
-//! Volumes that come and go while the node runs: added, emptied, replaced. What is decided is noted in the register
-//! before it is done, so that a restart finds the same volumes.
+//! Adds, drains and replaces volumes while the datanode runs. Each decision is written to the register before it takes
+//! effect, so that a restart finds the same volumes.
 
 use std::io;
 use std::os::unix::fs::MetadataExt;
@@ -20,7 +20,7 @@ use super::volume::{Purpose, Volume, is_on_system_disk};
 use super::{Replica, Store, StoreError, open_volume};
 use crate::config::Config;
 
-/// Why a volume was not added, emptied or replaced.
+/// Why a volume could not be added, drained or replaced.
 #[derive(Debug, thiserror::Error)]
 pub enum VolumeError {
     #[error("{} is not an absolute path", .0.display())]
@@ -59,19 +59,19 @@ pub enum VolumeError {
     Register(#[from] io::Error),
 }
 
-/// A volume that came after the start.
+/// A volume that appeared after the start.
 #[derive(Clone, Copy, Debug)]
 pub struct Late {
     number: usize,
-    /// It was being emptied.
+    /// It was being drained.
     draining: bool,
 }
 
-/// What became of a replica that was to move to another volume.
+/// The result of moving a replica to another volume.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Moved {
     Yes,
-    /// No other volume has room.
+    /// No other volume has enough space.
     NoRoom,
     /// It was found damaged.
     Damaged(String),
@@ -112,7 +112,7 @@ impl Store {
             self.adopt(config.identity(), &register, dir)?;
         }
         if let Some(known) = register.known(dir).filter(|known| !known.retired).cloned() {
-            // It failed before. The same disk may come back; another one must not pass for it.
+            // The volume has failed before. The same disk may return, but another disk must not be mistaken for it.
             let home = Home::open(dir, config.identity())?;
             if format!("{:016x}", home.disk()) != known.disk {
                 return Err(VolumeError::OtherDisk(dir.to_owned()));
@@ -123,7 +123,8 @@ impl Store {
             // Creating it would put the volume on whichever disk holds its parent.
             return Err(VolumeError::Missing(dir.to_owned()));
         } else {
-            // Made before it is noted: a folder that was emptied earlier may be used again as well.
+            // The volume is created before it is registered. A directory that was drained earlier may also be used
+            // again.
             drop(prepared.create_or_open(dir, config.identity())?);
             register.forget(dir)?;
         }
@@ -139,7 +140,7 @@ impl Store {
             old.retire();
             self.chunks.forget_volume(old.number);
         }
-        // Volumes are added under the register's lock only: the number is still the next one.
+        // Volumes are added only under the register's lock, so the number is still the next one.
         self.volumes.write().push(Arc::new(volume));
         info!(volume = %dir.display(), number, "volume added");
         Ok(Some(number))
@@ -169,15 +170,15 @@ impl Store {
         register.volumes().iter().all(|known| known.retired || (known.mounted && known.path != dir))
     }
 
-    /// Takes volumes into use that were not there when the node started: a disk may be mounted later than that. Which are to
-    /// be read.
+    /// Opens the volumes that were absent at the start and whose disks have been mounted since. Returns those that the
+    /// caller must scan.
     pub fn take_late(&self, config: &Config) -> Vec<Late> {
         let come = self.volumes().into_iter().filter(|volume| volume.has_come());
         let is_draining = |dir: &Path| self.register.lock().known(dir).is_some_and(|known| known.draining);
         let come = come.map(|volume| (is_draining(volume.path()), volume));
         let take = |draining: bool, dir: &Path| {
             let number = self.take_volume(config, dir, false)?;
-            // Also if the node ends before `scan_late`.
+            // The flag must persist even if the datanode stops before `scan_late`.
             if draining && let Err(error) = self.register.lock().change(dir, |known| known.draining = true) {
                 warn!(
                     volume = %dir.display(), %error,
@@ -195,8 +196,8 @@ impl Store {
         taken.collect()
     }
 
-    /// Reads what a late volume holds, and goes on emptying it if that was under way. Not before: one of which nothing is known
-    /// looks empty.
+    /// Scans a volume that appeared after the start, and then resumes its drain if there was one. The drain must wait,
+    /// because an unscanned volume looks empty.
     pub fn scan_late(&self, late: Late) {
         self.scan_added(late.number);
         let volume = self.volumes.read().get(late.number).cloned();
@@ -207,8 +208,8 @@ impl Store {
         }
     }
 
-    /// Reads what an added volume holds. If it failed before, what its files say of themselves may not be true of their
-    /// frames: all of it is due to be verified.
+    /// Scans an added volume. If it has failed before, its headers may not match its frames, so all its replicas become
+    /// due for verification.
     pub fn scan_added(&self, number: usize) {
         let volume = self.volumes.read().get(number).cloned();
         if let Some(volume) = volume {
@@ -229,8 +230,8 @@ impl Store {
         volume.check().is_err() || volume.probe().is_err()
     }
 
-    /// Has a volume emptied: it takes nothing new, and `drain` moves its replicas elsewhere.
-    /// A failed volume has nothing to move, and is retired at once.
+    /// Starts to drain a volume. It then accepts no new replicas, and `drain` moves its replicas elsewhere. A failed
+    /// volume has nothing to move, and is retired at once.
     pub fn drain_volume(&self, dir: &Path) -> Result<(), VolumeError> {
         require_absolute(dir)?;
         let mut register = self.register.lock();
@@ -248,8 +249,8 @@ impl Store {
         Ok(())
     }
 
-    /// Puts a new, empty disk at the place of a volume that failed. What the old one had is forgotten here; its
-    /// replicas have left the digests when it failed.
+    /// Replaces a failed volume with a new, empty disk at the same path. The datanode forgets the old volume's
+    /// replicas, which left the digests when it failed.
     pub fn replace_volume(&self, config: &Config, dir: &Path) -> Result<Option<usize>, VolumeError> {
         require_absolute(dir)?;
         let prepared = self.encryption.prepare(dir)?;
@@ -260,14 +261,14 @@ impl Store {
                 return Err(VolumeError::Working(dir.to_owned()));
             }
             let known = register.known(dir).ok_or_else(|| VolumeError::Unknown(dir.to_owned()))?;
-            // Its file system may have room as well, but it is another one's.
+            // The system disk may have space too, but the volume must not use it.
             if known.mounted && is_on_system_disk(dir) {
                 return Err(VolumeError::NotMounted(dir.to_owned()));
             }
             let known_disk = known.disk.clone();
-            // Made here if the folder is empty; refused if it holds anything else.
+            // This creates the volume if the directory is empty, and refuses a directory with other content.
             let home = match prepared.create_or_open(dir, config.identity()) {
-                // Locked by this very process: the disk that failed is still there.
+                // This process holds the lock, so the failed disk is still there.
                 Err(HomeError::InUse(dir)) => return Err(VolumeError::SameDisk(dir)),
                 other => other?,
             };
@@ -283,7 +284,7 @@ impl Store {
         }
     }
 
-    /// The volumes that are being emptied, with their replicas.
+    /// The volumes that are being drained, with their replicas.
     pub fn draining(&self) -> Vec<(usize, Vec<ChunkId>)> {
         let draining = self.volumes().into_iter().filter(|v| v.is_in_use() && v.is_draining() && v.check().is_ok());
         draining
@@ -294,7 +295,7 @@ impl Store {
             .collect()
     }
 
-    /// Takes a volume that has been emptied out of use; whether it was empty.
+    /// Retires a drained volume if it is empty, and returns whether it was.
     pub fn retire_volume(&self, number: usize) -> Result<bool, VolumeError> {
         let mut register = self.register.lock();
         let Some(volume) = self.volumes.read().get(number).cloned() else { return Ok(false) };
@@ -314,8 +315,8 @@ impl Store {
         Ok(())
     }
 
-    /// Moves a sealed replica to another volume of this node. Every frame is verified on the way; the new file is
-    /// durable and in the table before the old one goes to the trash, so that a crash leaves one of them or both.
+    /// Moves a sealed replica to another volume of this datanode, and verifies every frame. The new file is durable and
+    /// in the table before the old one goes to the trash, so a crash leaves at least one of them.
     pub fn move_replica(&self, chunk: ChunkId) -> Result<Moved, StoreError> {
         let Some(replica) = self.movable(chunk)? else { return Ok(Moved::NotNow) };
         let class = self.class_of(&self.volume_of(&replica));
@@ -377,10 +378,11 @@ impl Store {
         self.volumes().into_iter().find(|volume| volume.is_in_use() && volume.path() == dir)
     }
 
-    /// Gives a moved replica's old file up. The caller holds the gate; the table names the new one.
+    /// Moves the old file of a moved replica to the trash. The caller holds the gate, and the table refers to the new
+    /// file.
     pub(super) fn leave_behind(&self, chunk: ChunkId, old: &Replica, now_s: u64) {
         let volume = self.volume_of(old);
-        // A leftover is told from the moved file at the next start.
+        // If this fails, the next start finds both files and chooses between them.
         let trashed = self.write(&volume, || volume.move_to_trash(chunk, old.epoch, now_s));
         if let Err(error) = trashed.and_then(|()| self.sync_folder(&volume, chunk)) {
             warn!(%chunk, %error, "cannot delete the old file of a moved replica");

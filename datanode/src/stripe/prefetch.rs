@@ -39,7 +39,7 @@ struct Ranges {
 pub enum Lookup {
     /// The first bytes of the range.
     Found(Bytes),
-    /// This many bytes at its start must be decoded.
+    /// This many bytes at the start of the range must be decoded.
     Missing(u32),
 }
 

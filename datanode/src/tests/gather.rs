@@ -1,4 +1,4 @@
-//! Chunks that are made of pieces of others.
+//! Compaction: chunks that are built from pieces of others.
 
 use dfs_proto::chunk::digest_shard;
 use dfs_proto::limits::GATHER_PIECES_MAX;
@@ -6,11 +6,11 @@ use dfs_proto::msg::node::{GatherSource, Piece};
 
 use super::*;
 
-/// The sources; two, so that one of them may be elsewhere.
+/// There are two sources, so that one of them can be on another datanode.
 const A: ChunkId = ChunkId(0x0a);
 const B: ChunkId = ChunkId(0x0b);
 
-/// A chunk's bytes: the same in whatever frames, and no two stretches of them alike.
+/// A chunk's bytes. They do not depend on the framing, and no two ranges are alike.
 pub(super) fn content(chunk: ChunkId, len: u32) -> Vec<u8> {
     let mut bytes = vec![0; len as usize];
     blake3::Hasher::new().update(&chunk.0.to_le_bytes()).finalize_xof().fill(&mut bytes);
@@ -46,7 +46,7 @@ fn piece(source: u16, offset: u32, len: u32) -> Piece {
     Piece { source, offset, len }
 }
 
-/// `CHUNK` out of pieces of A (source 0) and B (source 1), which are on these nodes.
+/// An order to build `CHUNK` from pieces of `A` (source 0) and `B` (source 1), which are on these datanodes.
 fn order(rig: &Rig, pieces: &[Piece], nodes: [&[u64]; 2]) -> Order {
     let source = |(chunk, nodes): (ChunkId, &[u64])| GatherSource {
         chunk,
@@ -58,7 +58,7 @@ fn order(rig: &Rig, pieces: &[Piece], nodes: [&[u64]; 2]) -> Order {
     Order::Gather { chunk: CHUNK, epoch: SECOND, pieces: pieces.to_vec(), sources }
 }
 
-/// What the pieces are when they lie one behind the other.
+/// The concatenated bytes of the pieces.
 fn expected(pieces: &[Piece]) -> Vec<u8> {
     let end = pieces.iter().map(|piece| piece.offset + piece.len).max().unwrap();
     let sources = [A, B].map(|chunk| content(chunk, end));
@@ -73,7 +73,7 @@ fn gathered(bytes: &[u8]) -> Outcome {
     Outcome::Gathered { chunk: CHUNK, epoch: SECOND, hash }
 }
 
-/// Waits until a node has gathered what it should, and reads it there. The lengths of its frames.
+/// Waits until a datanode has built the chunk with these bytes, and reads it there. Returns the lengths of its frames.
 async fn gathers(rig: &Rig, node: u64, bytes: &[u8]) -> Vec<u32> {
     let done = gathered(bytes);
     let over = |outcome: &Outcome| matches!(outcome, Outcome::Gathered { .. } | Outcome::GatherFailed { .. });
@@ -91,7 +91,7 @@ async fn fails(rig: &Rig, node: u64) -> String {
     reason
 }
 
-/// That nothing of the gathered chunk is left on a node.
+/// Asserts that a datanode has no trace of the compacted chunk.
 async fn has_nothing(rig: &Rig, node: u64) {
     let refused = rig.read(node, CHUNK, SECOND, 0, 1).await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::BadReplica);
@@ -111,11 +111,11 @@ async fn a_gathered_chunk_is_its_pieces_one_behind_the_other_in_small_frames() {
     seal(&rig, A, &[1], &[FRAME_MAX, 100, FRAME_MAX, 4096]).await;
     seal(&rig, B, &[1], &[1000; 30]).await;
     let pieces = [
-        // In the middle of a frame, over the end of one, and whole ones.
+        // Pieces inside a frame, across a frame boundary, and of whole frames.
         piece(1, 10, 20),
         piece(0, 70, 2 * FRAME_MAX),
         piece(1, 2000, 3000),
-        // Backwards, and a byte twice.
+        // Pieces in descending order, which use one byte twice.
         piece(0, 65, 6),
         piece(1, 29_999, 1),
     ];
@@ -133,11 +133,11 @@ async fn nodes_that_read_from_other_places_and_frames_gather_the_same() {
     seal(&rig, A, &[1], &[FRAME_MAX; 40]).await;
     seal(&rig, A, &[2], &[10_240; 256]).await;
     seal(&rig, B, &[2], &[4096; 640]).await;
-    // One that takes many goes, and many small ones in all directions.
+    // One piece that takes many batches, and many small ones in mixed order.
     let mut pieces = vec![piece(0, 5000, len - 6000)];
     pieces.extend((0..600).map(|i| piece((i % 3 == 0).into(), (i as u32 * 977_777) % (len - 9000), 1 + i as u32 * 13)));
     let bytes = expected(&pieces);
-    // The first one has A, the second one both, the third one nothing.
+    // The first datanode has `A`, the second has both sources, and the third has neither.
     rig.order_all(&[1, 2, 3], order(&rig, &pieces, [&[3, 1, 2], &[3, 2]]));
     for node in 1..=3 {
         gathers(&rig, node, &bytes).await;
@@ -156,7 +156,7 @@ async fn the_most_pieces_that_there_may_be_are_gathered_from_here_and_from_elsew
     rig.order_all(&[1, 2], order(&rig, &pieces, [&[1], &[]]));
     for node in 1..=2 {
         let frames = gathers(&rig, node, &bytes).await;
-        // Two for each piece would be one too many.
+        // Two frames for each piece would exceed the limit by one.
         assert!(frames.len() > 2 * GATHER_PIECES_MAX - 200, "{} frames", frames.len());
     }
     rig.stop().await;
@@ -166,7 +166,7 @@ async fn the_most_pieces_that_there_may_be_are_gathered_from_here_and_from_elsew
 async fn what_is_damaged_here_is_taken_from_others_and_reported() {
     let rig = Rig::start(4).await;
     seal(&rig, A, &[1, 2, 3], &[FRAME_MAX; 20]).await;
-    // One that nothing is wanted of, and three that are damaged on one node each.
+    // One damaged frame is outside the piece. The others are inside it, and each is intact on some datanode.
     rig.damage(1, A, FRAME_MAX / 2);
     rig.damage(1, A, 4 * FRAME_MAX);
     rig.damage(2, A, 4 * FRAME_MAX);
@@ -176,7 +176,7 @@ async fn what_is_damaged_here_is_taken_from_others_and_reported() {
     rig.order_all(&[1, 4], order(&rig, &pieces, [&[2, 3], &[]]));
     gathers(&rig, 1, &bytes).await;
     rig.outcome(1, |outcome| matches!(outcome, Outcome::Bad { chunk: A, epoch: SECOND, .. })).await;
-    // Where nothing is, none of the damaged ones need be whole.
+    // A datanode without a replica succeeds too, although no source is completely intact.
     gathers(&rig, 4, &bytes).await;
     rig.stop().await;
 }
@@ -196,7 +196,7 @@ async fn without_a_good_source_nothing_is_left_behind_and_the_reason_is_told() {
     rig.order_none();
     rig.next_heartbeats(3, 2).await;
     has_nothing(&rig, 3).await;
-    // More than a source has.
+    // The piece reaches beyond the end of its source.
     rig.order_all(&[1], order(&rig, &[piece(0, 1_999_000, 1001)], [&[], &[]]));
     let reason = fails(&rig, 1).await;
     assert!(reason.contains("has 2000000 bytes"), "{reason}");
@@ -220,7 +220,7 @@ async fn a_node_that_does_not_answer_is_waited_for_once() {
     let bytes = expected(&pieces);
     sources[0].replicas.insert(0, ReplicaAt { node: NodeId(9), addr: mute.local_addr().unwrap() });
     rig.order_all(&[2], Order::Gather { chunk, epoch, pieces, sources });
-    // Five times the deadline, for as many as are fetched at once, would be too slow for the rig.
+    // If each of the five rounds of concurrent fetches waited for the deadline, the test would time out.
     gathers(&rig, 2, &bytes).await;
     rig.stop().await;
 }
@@ -244,7 +244,7 @@ async fn what_is_here_is_read_again_over_a_restart_too_and_made_anew_if_it_is_da
     rig.stop_node(1).await;
     rig.start_node(1).await;
     holds(&rig, 1, CHUNK, len).await;
-    // There is nothing to make it of any more: the answer comes from what is here.
+    // The source is deleted, so the datanode must answer from its existing replica.
     rig.order_all(&[1], Order::Delete { chunk: A, epoch: SECOND });
     rig.outcome(1, |outcome| matches!(outcome, Outcome::Deleted { chunk: A, .. })).await;
     rig.forget_outcomes();
@@ -252,7 +252,7 @@ async fn what_is_here_is_read_again_over_a_restart_too_and_made_anew_if_it_is_da
     gathers(&rig, 1, &bytes).await;
     assert_eq!(made_at(&rig), first);
 
-    // Damaged, it does not count, and there is no other.
+    // A damaged replica does not count, and the datanode cannot build another.
     rig.order_none();
     rig.next_heartbeats(1, 2).await;
     rig.damage(1, CHUNK, len - 1);

@@ -1,4 +1,4 @@
-//! Who is on the datanode's own machine: its door, streams that do not leave the machine, and chunk files.
+//! Peers on the datanode's own machine: admission to the Unix socket, local streams and chunk files.
 
 use std::os::unix::fs::FileExt;
 
@@ -10,7 +10,7 @@ use dfs_rpc::{LocalStream, RecvStream, SendStream};
 
 use super::*;
 
-/// Asks a node for the way in, and goes it.
+/// Gets a ticket from a datanode, and connects to its Unix socket.
 async fn enter(rig: &Rig, node: u64, wants: LocalUse) -> (LocalDoor, LocalStream) {
     let (mut send, mut recv) = rig.stream(node).await;
     send.send(&DataRequest::Local).await.unwrap();
@@ -21,7 +21,7 @@ async fn enter(rig: &Rig, node: u64, wants: LocalUse) -> (LocalDoor, LocalStream
     (door, stream)
 }
 
-/// A stream within the machine, granted.
+/// Opens a local stream that the datanode has accepted.
 async fn enter_stream(rig: &Rig, node: u64) -> (SendStream, RecvStream) {
     let (send, recv) = rig.connection(node).await.open_bulk().await.unwrap();
     assert!(send.is_near(), "it goes by the network");
@@ -86,7 +86,7 @@ async fn a_stream_within_the_machine_ends_with_the_connection_beside_it() {
     let (chain, capability) = (Vec::new(), rig.capability(CHUNK, Access::Append));
     send.send(&DataRequest::Append { chunk: CHUNK, epoch: FIRST, capability, chain, prompt: 1 }).await.unwrap();
     assert_eq!(recv.recv::<AppendEvent>().await.unwrap(), AppendEvent::Ready);
-    // Both ends hear of it, and the word of the other one may be here first.
+    // Both ends notice when the connection closes, and the datanode's failure event may arrive first.
     let waiting = tokio::spawn(async move {
         loop {
             match recv.recv_optional::<AppendEvent>().await {
@@ -124,7 +124,7 @@ async fn a_client_on_this_machine_gets_the_file_of_a_chunk_with_the_same_capabil
     let frames = frames(CHUNK, &[1000, 65_536, 7]);
     rig.write_chunk(CHUNK, &[1], &frames).await;
     let (_, mut local) = enter(&rig, 1, LocalUse::Files).await;
-    // While it is open, then sealed.
+    // Once while the chunk is open, and once when it is sealed.
     for _ in 0..2 {
         let forged = LocalOpen { chunk: CHUNK, capability: rig.capability(ChunkId(78), Access::Read) };
         local.send(&forged).await.unwrap();
@@ -155,7 +155,7 @@ async fn a_client_on_this_machine_gets_the_file_of_a_chunk_with_the_same_capabil
 async fn nobody_comes_in_by_the_local_door_without_a_ticket_of_his_own() {
     let rig = Rig::start(1).await;
     let (door, mut first) = enter(&rig, 1, LocalUse::Files).await;
-    // Once it is answered, its ticket has been taken.
+    // The reply proves that the ticket has been redeemed.
     first.send(&LocalOpen { chunk: CHUNK, capability: rig.capability(CHUNK, Access::Read) }).await.unwrap();
     let refused = first.recv::<Result<LocalChunk, WireError>>().await.unwrap().unwrap_err();
     assert_eq!(refused.kind, ErrorKind::BadReplica, "a chunk that is not here");

@@ -1,4 +1,5 @@
-//! Which jobs rest beside a client. These tests run in real time, because a batch on a local disk takes no virtual time.
+//! Which jobs are paced while a client is active. These tests run in real time, because a batch on a local disk takes
+//! no virtual time.
 
 use dfs_proto::msg::stripes::StripeTicket;
 use dfs_rpc::VirtualTime;
@@ -18,7 +19,7 @@ fn counting(test: impl Future<Output = ()>) {
     runtime.enable_all().on_thread_start(move || clock.install()).build().unwrap().block_on(Box::pin(test));
 }
 
-/// The rests during `job`, while a client keeps reading.
+/// The number of pauses during `job`, while a client keeps reading.
 async fn rests(rig: &Rig, job: impl Future<Output = ()>) -> u64 {
     rig.read(BUSY, MEMBERS[2], FIRST, 0, 1).await.unwrap();
     let client = async {
@@ -33,7 +34,8 @@ async fn rests(rig: &Rig, job: impl Future<Output = ()>) -> u64 {
     }
 }
 
-/// Whether a job rests. It gets several attempts, because a loaded machine can stall the client until it no longer counts.
+/// Whether a job is paced. It gets several attempts, because a loaded machine can stall the client until it no longer
+/// counts as active.
 async fn is_paced(rig: &Rig, job: impl AsyncFn(u64)) -> bool {
     for attempt in 1..=5 {
         if rests(rig, job(attempt)).await > 0 {

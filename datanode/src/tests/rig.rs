@@ -36,7 +36,7 @@ pub const NAMENODE: NodeId = NodeId(100);
 /// The namenode's answer to every capability of a restricted key.
 pub const NOT_VERIFIED: &str = "the namenode has not signed this capability";
 const EPOCH: Epoch = Epoch(1);
-/// Far beyond anything that works; a test that hits it has failed.
+/// Far longer than any working operation takes. A test that reaches it has failed.
 const PATIENCE: Duration = Duration::from_secs(180);
 
 pub struct Rig {
@@ -56,13 +56,13 @@ struct Running {
     task: JoinHandle<anyhow::Result<()>>,
 }
 
-/// Answers heartbeats as its script says and remembers what it hears.
+/// Answers heartbeats according to its script, and records what it receives.
 struct Namenode {
     script: Mutex<Script>,
     heard: Mutex<Heard>,
     /// Counts heartbeats and reports.
     changed: watch::Sender<u64>,
-    /// Told when a datanode is to be told that orders wait.
+    /// Notified to signal to a datanode that orders are waiting.
     pressed: Notify,
 }
 
@@ -99,7 +99,7 @@ impl Rig {
         Rig::start_with(count, false, 100, Release::Current).await
     }
 
-    /// Starts one that sends a heartbeat every ten seconds, and when there is a reason.
+    /// Starts one datanode with a heartbeat interval of ten seconds. It still sends urgent heartbeats at once.
     pub async fn start_seldom_heard() -> Rig {
         Rig::start_with(1, true, 10_000, Release::Current).await
     }
@@ -153,12 +153,12 @@ impl Rig {
         let task = tokio::spawn(crate::run(config, tokio::sync::oneshot::channel().0, stop.clone()));
         self.namenode.heard.lock().last.remove(&node);
         let first = self.heard(node, |heartbeat| heartbeat.scanned && !heartbeat.leaving).await;
-        // The second one tells that the answer to the first, with the keys, has been heard.
+        // The second heartbeat proves that the datanode has received the keys in the reply to the first.
         self.next_heartbeats(node, 2).await;
         self.nodes.insert(node, Running { addr: first.addr, stop, task });
     }
 
-    /// Stops one node in order.
+    /// Stops one datanode gracefully.
     pub async fn stop_node(&mut self, node: u64) {
         let running = self.nodes.remove(&node).unwrap();
         running.stop.cancel();
@@ -208,7 +208,7 @@ impl Rig {
         Capability::sign(&self.key(), chunk, access, CLIENT, Timestamp { secs: i64::MAX, nanos: 0 })
     }
 
-    /// A datanode that opens every chunk and then never says anything again.
+    /// Starts a datanode that opens every chunk and then never responds again.
     pub fn start_silent(&self, node: u64) -> ReplicaAt {
         let tls = load(&issue(&self.authority, &self.dir, Role::Datanode, NodeId(node)));
         let endpoint = Endpoint::server(&Network::Udp, &tls, "127.0.0.1:0".parse().unwrap(), &[Plane::Data]).unwrap();
@@ -217,14 +217,14 @@ impl Rig {
         ReplicaAt { node: NodeId(node), addr }
     }
 
-    // What the namenode says.
+    // The namenode's script.
 
     pub fn order_all(&self, nodes: &[u64], order: Order) {
         let mut script = self.namenode.script.lock();
         script.orders = nodes.iter().map(|node| (*node, vec![order.clone()])).collect();
     }
 
-    /// Says that there are orders that should not wait for the next heartbeat.
+    /// Signals that there are orders that should not wait for the next heartbeat.
     pub fn press(&self) {
         self.namenode.pressed.notify_one();
     }
@@ -262,7 +262,7 @@ impl Rig {
         self.namenode.script.lock().confirmed = keys;
     }
 
-    // What the namenode hears.
+    // What the namenode has received.
 
     pub fn has_path_report(&self) -> bool {
         self.namenode.heard.lock().has_path_report
@@ -277,12 +277,12 @@ impl Rig {
         self.namenode.heard.lock().known_confirmations.clone()
     }
 
-    /// Waits until the last heartbeat of a node is as wanted.
+    /// Waits until a datanode's last heartbeat satisfies `wanted`.
     pub async fn heard(&self, node: u64, wanted: impl Fn(&Heartbeat) -> bool) -> Heartbeat {
         self.until(|heard| heard.last.get(&node).filter(|heartbeat| wanted(heartbeat)).cloned()).await
     }
 
-    /// Waits for so many more heartbeats of a node.
+    /// Waits for `count` more heartbeats of a datanode.
     pub async fn next_heartbeats(&self, node: u64, count: u64) {
         let before = self.namenode.heard.lock().counts.get(&node).copied().unwrap_or(0);
         for count in 1..=count {
@@ -291,12 +291,12 @@ impl Rig {
         }
     }
 
-    /// Waits until a node has told such an outcome.
+    /// Waits until a datanode has reported an outcome that satisfies `wanted`.
     pub async fn outcome(&self, node: u64, wanted: impl Fn(&Outcome) -> bool) -> Outcome {
         self.until(|heard| heard.outcomes.get(&node)?.iter().find(|outcome| wanted(outcome)).cloned()).await
     }
 
-    /// Forgets the outcomes that were told so far.
+    /// Forgets the outcomes reported so far.
     pub fn forget_outcomes(&self) {
         self.namenode.heard.lock().outcomes.clear();
     }
@@ -318,7 +318,7 @@ impl Rig {
         .await
     }
 
-    // What the client does.
+    // The client's operations.
 
     /// Asks a node as a client or as an administrator.
     pub async fn manage(&self, role: Role, node: u64, request: Manage) -> Result<ManageReply, RpcError> {
@@ -487,7 +487,7 @@ impl AppendStream {
         }
     }
 
-    /// Ends the stream in order and waits for the other side to do the same.
+    /// Ends the stream gracefully, and waits for the peer to do the same.
     pub async fn finish(mut self) {
         self.send.finish();
         while let Some(event) = within(self.recv.recv_optional::<AppendEvent>()).await.unwrap() {

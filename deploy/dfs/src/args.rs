@@ -126,7 +126,7 @@ fn with_help(command: Command) -> Command {
     command.arg(help.help_heading("Global options").display_order(usize::MAX)).mut_subcommands(with_help)
 }
 
-/// `find` is typed with one dash (`-name`), as everywhere else; clap knows only two.
+/// Converts the options of `find`, which are typed with one dash (`-name`) as usual, because clap needs two.
 pub fn with_long_names(typed: Vec<OsString>) -> Vec<OsString> {
     if !typed.iter().take_while(|arg| *arg != "--").any(|arg| arg == "find") {
         return typed;

@@ -1,4 +1,4 @@
-//! Small files that a crash leaves complete or unchanged.
+//! Writes small files durably. A crash leaves a file either complete or unchanged.
 
 use std::fs::File;
 use std::io;

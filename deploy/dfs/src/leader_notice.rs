@@ -1,4 +1,6 @@
 //! Tells the user when a command is waiting because the cluster has no leader.
+//!
+//! It probes over its own connection, and prints one note for each outage.
 
 use std::convert::Infallible;
 use std::time::Duration;

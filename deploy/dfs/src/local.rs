@@ -1,4 +1,5 @@
-//! A cluster on this machine, as separate processes: what `dfs up` makes and `dfs down` stops.
+//! A cluster of separate processes on this machine, which `dfs up` creates and `dfs down` stops. Only one such command
+//! works on a cluster's directory at a time.
 //!
 //! ```text
 //! DIR/cluster.toml     what every client verb reads; written last, so a folder with it is complete

@@ -1,5 +1,6 @@
-//! A cluster of several machines, as folders: each machine is given its own, which is copied there and has all that its
-//! nodes need. Where they are made does not matter, as long as the authority's key stays there.
+//! Generates the files of a multi-machine cluster. Each machine gets a directory with everything that its nodes need,
+//! which the administrator copies to it. The directories can be generated anywhere, as long as the authority's key
+//! stays there.
 //!
 //! ```text
 //! DIR/cluster.toml     what the administrator's commands read; written last, so a folder with it is complete
@@ -53,16 +54,16 @@ pub const BUFFERS_UNIT: &str = include_str!("../../systemd/dfs-socket-buffers.se
 /// The same limits for machines without systemd.
 const SYSCTL: &str = include_str!("../../sysctl/60-dfs.conf");
 
-/// Their numbers end where that of the administrator is.
+/// The IDs of datanodes must end below the administrator's.
 const DATANODES_MAX: usize = (ADMIN_ID.0 - 101) as usize;
 
 /// The distance between the ports of two metadata groups.
 pub const GROUP_PORT_STEP: u16 = 100;
 
-/// Keys of clients have numbers from here on, drawn at random: nobody has to remember which were given out.
+/// Client keys get random IDs from this value on, so no record of the assigned IDs is needed.
 const KEYS_FROM: u64 = 1 << 32;
 
-/// Makes a new cluster: a datanode for each machine, and a namenode for each of the first.
+/// Creates a new cluster, with a datanode on each machine and a namenode on each of the first few.
 pub fn create(
     layout: &Layout,
     machines: &[Machine],
@@ -96,8 +97,8 @@ pub fn create(
     Ok(founded.config)
 }
 
-/// Enters the datanodes that the cluster has or had, and that the file does not name: it may be an old copy, and no number is
-/// given twice.
+/// Adds the present and former datanodes that the cluster file lacks. The file may be an old copy, and no ID may be
+/// assigned twice.
 pub fn catch_up(config: &mut ClusterConfig, known: &[(NodeId, SocketAddr)]) {
     let highest = known.iter().map(|(id, _)| *id).max();
     loop {
@@ -132,7 +133,7 @@ pub fn add(layout: &Layout, config: ClusterConfig, machines: &[Machine], setup: 
     Ok(founded.config)
 }
 
-/// Makes the folder of a further namenode, which is no member of the group yet.
+/// Creates the directory of another namenode, which is not a member of the group yet.
 pub fn add_namenode(
     layout: &Layout,
     config: &ClusterConfig,
@@ -141,7 +142,8 @@ pub fn add_namenode(
     setup: &Setup,
 ) -> Result<NamenodeAddr> {
     let mut member = Member { kind: Kind::Namenode, index: namenodes::next_id(group) as usize };
-    // The group knows only who has joined it: a number that a folder has is somebody's who has not yet.
+    // The group knows only the namenodes that have joined it. An ID that has a directory belongs to one that has not
+    // joined yet.
     while has_folder(layout, member)? {
         member.index += 1;
     }
@@ -248,7 +250,7 @@ pub fn update_keys(layout: &Layout, config: &ClusterConfig) -> Result {
     Ok(())
 }
 
-/// Each machine has one folder and one address, and has not been given any yet.
+/// Checks that each machine has one directory and one address, and that neither is in use yet.
 fn check_new(layout: &Layout, machines: &[Machine]) -> Result {
     for (at, machine) in machines.iter().enumerate() {
         if machines[..at].iter().any(|other| other.ip == machine.ip) {
@@ -275,7 +277,7 @@ fn check_absent(folder: &Path) -> Result {
 pub fn installation(layout: &Layout, machines: &[Machine], suffix: &str, program: &Path, setup: &Setup) -> String {
     let names: Vec<_> = machines.iter().map(|machine| machine.name.as_str()).collect();
     let each = text::command("  ", &format!("for m in {}; do", names.join(" ")), Some(80));
-    // `scp` takes what is behind the first colon for the path.
+    // `scp` takes everything after the first colon for the path.
     let host = if machines.iter().any(|machine| machine.name.contains(':')) { "[$m]" } else { "$m" };
     let (dir, program) = (text::quote_path(&layout.dir), text::quote_path(program));
     let (home, place) = (setup.home.display(), setup.program.display());
@@ -343,7 +345,7 @@ fn write_unit(folder: &Layout, member: Member, setup: &Setup) -> Result {
     write(&format!("dfs-{}.service", member.name()), &unit(member, setup))
 }
 
-/// The node as a service of its machine.
+/// The systemd unit of a node.
 fn unit(member: Member, setup: &Setup) -> String {
     let role = if member.kind == Kind::Namenode { "namenode" } else { "datanode" };
     // `Wishes` allows no braces in these paths, so one replacement cannot feed the next.
@@ -394,7 +396,7 @@ mod tests {
         let datanode = dfs_datanode::Config::load(&moved.join("dn2/datanode.toml")).unwrap();
         assert_eq!((datanode.listen, datanode.namenodes.len()), ("10.0.0.2:9866".parse().unwrap(), 3));
         let unit = fs::read_to_string(moved.join("dfs-dn2.service")).unwrap();
-        // The order of stopping is the reverse one.
+        // systemd stops units in the reverse order.
         assert!(unit.contains("\nBefore=remote-fs-pre.target\n"), "{unit}");
         assert!(unit.contains("\nWants=network-online.target remote-fs-pre.target\n"), "{unit}");
         assert!(unit.contains("\nExecStart=/opt/dfs datanode --config /srv/dfs/dn2/datanode.toml\n"), "{unit}");
@@ -411,15 +413,15 @@ mod tests {
         let rack = |node: &str| dfs_datanode::Config::load(&layout.dir.join(node)).unwrap().rack;
         assert_eq!([rack("10.0.0.9/dn5/datanode.toml"), rack("10.0.0.3/dn3/datanode.toml")], ["b2", ""]);
         assert_eq!((grown.datanodes[4].id, grown.datanodes[4].name.as_str()), (NodeId(105), "dn5"));
-        // A copy from before that learns of it, and of one that was removed since.
+        // An older copy of the file learns of the new datanode, and of one that was removed since.
         let mut old = ClusterConfig { datanodes: grown.datanodes[..4].to_vec(), ..grown.clone() };
         catch_up(&mut old, &[(NodeId(106), grown.datanodes[0].addr), (NodeId(105), grown.datanodes[4].addr)]);
         assert_eq!((&old.datanodes[..5], old.datanodes[5].id), (&grown.datanodes[..], NodeId(106)));
         assert_eq!(ClusterConfig::load(&layout.cluster_toml()).unwrap(), grown);
     }
 
-    /// Runs what is printed for a machine where `ssh` and `scp` lead to this one, and units are not really started. Whether
-    /// it succeeded, and what was done but for the copying of folders.
+    /// Runs the printed installation commands with stubs: `ssh` runs its command locally, and the other tools only log
+    /// their calls. Returns whether the commands succeeded, and their log.
     fn install(dir: &Path, layout: &Layout, machine: &Machine, setup: &Setup) -> (bool, String) {
         let (stubs, log) = (dir.join("stubs"), dir.join("log"));
         fs::create_dir_all(&stubs).unwrap();
@@ -459,7 +461,7 @@ mod tests {
                     cp dfs-dn1.service dfs-nn1.service /etc/systemd/system/\n\
                     systemctl enable --now dfs-dn1.service dfs-nn1.service\n";
         assert_eq!(install(&first), (true, done.to_owned()));
-        // One that was replaced since.
+        // The unit of a namenode that has since been replaced.
         fs::write(home.join("dfs-nn9.service"), "").unwrap();
         assert_eq!(install(&first), (true, done.to_owned()));
 

@@ -64,8 +64,8 @@ fn main() -> ExitCode {
     let mut context = Context::new(cli.global);
     context.accepts_any_group = cli.verb.accepts_any_group();
     let ended = prepare(&context.global, &cli.verb).and_then(|runtime| {
-        // A role's store must be closed before the process ends. Other verbs may hang in a read of a terminal
-        // or a pipe, which cannot be cancelled and is not worth waiting for.
+        // A role's store must be closed before the process ends. Other commands may hang in a read of a terminal or a
+        // pipe, which cannot be cancelled and is not worth waiting for.
         let patience = Duration::from_millis(if cli.verb.is_role() { 10_000 } else { 100 });
         let ended = runtime.block_on(run(&context, cli.verb, &again));
         runtime.shutdown_timeout(patience);
@@ -76,7 +76,7 @@ fn main() -> ExitCode {
     match ended {
         Ok(()) => ExitCode::from(Exit::Done.code()),
         Err(failure) => {
-            // What was answered before the failure belongs before its message.
+            // The output from before the failure must precede its message.
             let _ = context.out.flush();
             context.out.failure(&failure);
             ExitCode::from(if helper.is_some() { helper::exit_code(failure.exit) } else { failure.exit.code() })
@@ -94,8 +94,8 @@ fn prepare(global: &Global, verb: &Verb) -> Result<tokio::runtime::Runtime> {
     builder.enable_all().build().map_err(|error| Failure::io("cannot start the runtime", &error))
 }
 
-/// Lets the process have as many files open as it is allowed to: each stream within a machine takes several descriptors, and
-/// the usual soft limit of 1024 is for programs that use `select`.
+/// Raises the soft limit of open files to the hard limit. Each same-host stream takes several descriptors, and the
+/// usual soft limit of 1024 exists only for programs that use `select`.
 fn raise_file_limit() {
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
@@ -103,7 +103,7 @@ fn raise_file_limit() {
     }
 }
 
-/// Runs a verb until it ends or is told to stop. Roles stop by their own rules.
+/// Runs a command until it ends or is interrupted. Roles handle their own shutdown.
 async fn run(context: &Context, verb: Verb, again: &dyn Fn() -> Result<Verb>) -> Result {
     if verb.is_role() {
         return verb.run(context, args::command).await;
@@ -118,7 +118,7 @@ async fn run(context: &Context, verb: Verb, again: &dyn Fn() -> Result<Verb>) ->
     }
 }
 
-/// Help and versions are answers and go to stdout; everything else that clap says is a usage error.
+/// Prints clap's output. Help and versions are results and go to stdout; everything else is a usage error.
 fn refused(error: &clap::Error, json: bool) -> ExitCode {
     if !error.use_stderr() {
         let _ = error.print();

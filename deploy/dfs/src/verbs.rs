@@ -183,7 +183,7 @@ impl Verb {
         }
     }
 
-    /// How long an interrupted verb gets to remove what it left half done.
+    /// How long an interrupted command gets to remove its unfinished work.
     pub fn interrupt_grace(&self) -> Duration {
         match self {
             Verb::Put(_) | Verb::Get(_) | Verb::Cp(_) | Verb::Sync(_) => Duration::from_secs(3),

@@ -1,4 +1,4 @@
-//! Replies: how a result of [`crate::fs`] is told to the kernel.
+//! Converts the results of [`crate::fs`] into replies to the kernel.
 
 use std::ffi::{OsStr, OsString};
 use std::ops::Range;
@@ -21,10 +21,10 @@ use crate::fs::errno::Errno;
 use crate::fs::file::Opened;
 use crate::fs::recalled_pages::PageLock;
 
-/// Asked for anew each time.
+/// The kernel must not cache the reply.
 const TTL: Duration = Duration::ZERO;
 
-/// Of a name that was looked up or made in `parent`.
+/// The reply for a name that was looked up or created in `parent`.
 pub fn entry(
     fs: Arc<Fs>,
     parent: InodeId,
@@ -43,8 +43,8 @@ pub fn entry(
     }
 }
 
-/// As `entry`, of an inode that the kernel may have known before. It takes this answer for newer than whatever it was
-/// told meanwhile, unlike any other answer, so nothing can be lent with it.
+/// As `entry`, for an inode that the kernel may already know. Unlike other replies, the kernel treats this one as newer
+/// than any invalidation in the meantime, so it gets no TTL.
 pub fn linked(fs: Arc<Fs>, reply: ReplyEntry) -> impl FnOnce(Result<Attr, Errno>) {
     move |result| match result {
         Ok(attr) => {
@@ -108,7 +108,7 @@ pub fn data<T: AsRef<[u8]>>(reply: ReplyData) -> impl FnOnce(Result<T, Errno>) {
     }
 }
 
-/// Bytes for a buffer of `size`; how many there are, if it is 0.
+/// Replies with the bytes for a buffer of `size`, or with their number if `size` is 0.
 pub fn sized(reply: ReplyXattr, size: u32) -> impl FnOnce(Result<Vec<u8>, Errno>) {
     move |result| match result {
         // At most 64 KiB.
@@ -218,7 +218,7 @@ pub fn statistics(reply: ReplyStatfs) -> impl FnOnce(Result<Space, Errno>) {
     }
 }
 
-/// As many entries as fit; the kernel asks again for the rest.
+/// Replies with as many entries as fit. The kernel asks again for the rest.
 pub fn directory(mut reply: ReplyDirectory) -> impl FnOnce(Result<Vec<Listed>, Errno>) {
     |result| match result {
         Ok(entries) => {
@@ -245,7 +245,7 @@ pub fn directory_plus(
             for entry in entries {
                 let name = convert::os_str(&entry.name);
                 let attr = convert::listed_attr(&entry);
-                // One time for both.
+                // The name and the attributes share one TTL.
                 let ttl = entry
                     .attr
                     .as_ref()

@@ -39,7 +39,7 @@ pub fn effect_of(name: &str) -> Effect {
     }
 }
 
-/// The adapter sets that of an open without truncation, and of write-back.
+/// The adapter itself sets the kind of an open without truncation, and of a write-back.
 pub fn kind_of(name: &str) -> Kind {
     match name {
         "getxattr" => Kind::GetXattr,

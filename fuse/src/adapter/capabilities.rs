@@ -31,18 +31,18 @@ const CAPABILITIES: [InitFlags; 15] = [
     InitFlags::FUSE_EXPORT_SUPPORT,
     // Targets of symlinks never change.
     InitFlags::FUSE_CACHE_SYMLINKS,
-    // One request for open and truncate, so that the truncation has the right of the open.
+    // Open and truncate arrive as one request, so that the truncation uses the permission of the open.
     InitFlags::FUSE_ATOMIC_O_TRUNC,
     // Append handles bypass the cache and may still be mapped.
     InitFlags::FUSE_DIRECT_IO_ALLOW_MMAP,
-    // fcntl and flock come here; otherwise they would not reach other mounts.
+    // The mount handles `fcntl` and `flock` locks. Otherwise other mounts would not see them.
     InitFlags::FUSE_POSIX_LOCKS,
     InitFlags::FUSE_FLOCK_LOCKS,
-    // The umask comes with the request instead of being taken away from the mode: a default ACL takes its place.
+    // The kernel sends the umask instead of applying it to the mode, because a default ACL overrides it.
     InitFlags::FUSE_DONT_MASK,
-    // The kernel asks for ACLs and decides by them as the namenode does.
+    // The kernel fetches ACLs, and evaluates them as the namenode does.
     InitFlags::FUSE_POSIX_ACL,
-    // Set-id bits and capabilities of a changed file are ours to take away; the kernel then need not ask for the
+    // The mount removes the set-ID bits and capabilities of a changed file, so the kernel need not ask for the
     // capability before each write. The caller's uid decides whether they are removed.
     InitFlags::FUSE_HANDLE_KILLPRIV_V2,
     // The kernel passes `syncfs` on to a privileged mount.

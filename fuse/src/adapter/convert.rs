@@ -1,4 +1,4 @@
-//! Between the types of fuser and those of the project.
+//! Conversions between the types of fuser and those of dfs.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -17,18 +17,19 @@ use crate::fs::errno::Errno;
 use crate::fs::handles::HandleId;
 use crate::fs::locks::LockRequest;
 
-/// The unit in which `statfs` counts. Programs multiply, so it only has to be one that they know.
+/// The block size that `statfs` reports. Programs multiply by it, so any usual value works.
 const STATFS_BLOCK_BYTES: u32 = 4096;
 
-/// How many more files there is room for: nothing limits them but the namenodes' disks.
+/// The number of free inodes that `statfs` reports. Only the namenodes' disks limit the real number.
 const FREE_FILES: u64 = 1 << 40;
 
 pub fn node(inode: InodeId) -> INodeNo {
     INodeNo(inode.0)
 }
 
-/// Tells a kernel apart what had the same number. Numbers are never used again; but a directory that was removed and came
-/// back from the trash is dead for a kernel in which somebody still stands in it, and has another birth time since.
+/// Lets the kernel distinguish two lives of one inode number. Numbers are never reused, but a removed directory can
+/// return from the trash. A kernel in which a process still uses the directory considers it dead. The restored
+/// directory has a new birth time, which serves as its generation.
 pub fn generation(attr: &FileAttr) -> Generation {
     let since_1970 = attr.crtime.duration_since(UNIX_EPOCH).unwrap_or_default();
     match attr.kind {
@@ -45,7 +46,7 @@ pub fn handle_out(handle: HandleId) -> FileHandle {
     FileHandle(handle.0)
 }
 
-/// The kernel's name for the last byte that can be locked; here it means all that follow as well.
+/// The kernel's value for the last lockable byte. The mount treats it as including all later bytes.
 const LOCK_END: u64 = i64::MAX as u64;
 
 pub fn lock_request(
@@ -130,7 +131,7 @@ pub fn file_attr(attr: &Attr) -> FileAttr {
         uid: attr.uid,
         gid: attr.gid,
         rdev: attr.rdev,
-        // The size programs buffer by: a whole frame has to be read and verified anyway.
+        // Programs size their buffers by this, and a read has to fetch and verify a whole frame anyway.
         blksize: FRAME_MAX,
         flags: 0,
     }

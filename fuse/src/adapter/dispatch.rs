@@ -30,7 +30,7 @@ pub struct Adapter {
     pub(super) is_new_mount: bool,
     /// The previous worker died, and may have executed the requests that the kernel resends.
     follows_crash: bool,
-    /// Says that no request will come any more, when the session drops the adapter.
+    /// Signals that no more requests will come, when the session drops the adapter.
     _ended: DropGuard,
 }
 
@@ -76,8 +76,8 @@ impl Adapter {
         self.fs.options.squash.apply(Requester::new(uid, gid, request.pid()))
     }
 
-    /// The kernel's number of an inode is the cluster's, but for the top of the mount: that is always 1 to the kernel.
-    /// In the other direction only `.` and `..` lead to the top; see [`super::answer::linked`].
+    /// The kernel uses the cluster's inode numbers, except that the top of the mount is always 1. In the other
+    /// direction, only `.` and `..` lead to the top. See [`super::answer::linked`].
     pub(super) fn inode(&self, number: INodeNo) -> InodeId {
         if number == INodeNo::ROOT { self.fs.root.get() } else { InodeId(number.0) }
     }
@@ -112,7 +112,7 @@ impl Adapter {
             return answer(Err(Errno::NOT_CONNECTED));
         }
         let (fs, answer) = (self.fs.clone(), call.timed(answer));
-        // Some are of many KiB, and would be copied from one future into the next around it.
+        // Some of these futures take many KiB, and would be copied into each enclosing future.
         let operation = Box::pin(operation(self.fs.clone()));
         let waiter = self.waiter(&call);
         let (gate, effect, inode, earlier) = (call.gate, call.effect, waiter.inode, fs.interrupted.before(waiter));
@@ -130,7 +130,7 @@ impl Adapter {
             });
             fs.interrupted.run::<T, _, _>(waiter, unseen.as_ref().map(|it| &it.token), &answer, work).await;
         };
-        // What is known here is answered without waking another thread, which would take several times as long.
+        // A locally known result is sent without waking another thread, which would take several times as long.
         inline::start(&self.runtime, Box::pin(call.traced(run)));
     }
 }

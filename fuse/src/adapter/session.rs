@@ -106,14 +106,14 @@ impl Connection {
         }
     }
 
-    /// Serves requests on threads of their own until the file system is unmounted.
+    /// Serves requests on dedicated threads until the file system is unmounted.
     pub fn serve(self) -> io::Result<()> {
         let Connection { undo, session, fs, .. } = self;
         let (notifier, reads) = (session.notifier(), fs.page_locks.clone());
         fs.set_drop_pages(Arc::new(move |inode, range| {
             reads.overtake(inode);
             let (offset, len) = range.map_or((0, 0), |range| (range.start as i64, (range.end - range.start) as i64));
-            // The kernel answers ENOENT if it does not know the inode, which is as good.
+            // ENOENT means that the kernel does not know the inode, so it has nothing to invalidate.
             if let Err(error) = notifier.inval_inode(convert::node(inode), offset, len) {
                 tracing::debug!(%inode, %error, "cannot invalidate the kernel's page cache");
             }
@@ -156,8 +156,8 @@ fn config(options: &MountOptions) -> Config {
         if options.dev { MountOption::Dev } else { MountOption::NoDev },
         if options.exec { MountOption::Exec } else { MountOption::NoExec },
     ];
-    // The kernel would ask whether the caller may do it, and not whether that may do it as whom all are squashed. The
-    // namenode does in any case.
+    // If all users are squashed, the kernel would check the real caller's permissions instead of the squashed user's.
+    // The namenode checks the right ones in any case.
     if !matches!(options.squash, Squash::All(_)) {
         config.mount_options.push(MountOption::DefaultPermissions);
     }

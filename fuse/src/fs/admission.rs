@@ -1,4 +1,4 @@
-//! How many operations run, and how long they may take.
+//! Limits how many operations run, and how long they may take.
 
 use std::future::Future;
 use std::pin::pin;
@@ -13,9 +13,9 @@ use tokio::time::timeout;
 use super::errno::Errno;
 use super::interrupted::Earlier;
 
-/// Operations towards the cluster at one time. The rest waits its turn, at a few hundred bytes each; how many can
-/// wait is bounded by the kernel: one for each thread that is in a system call, and 192 in the background.
-/// Interrupted operations have their own limit.
+/// The most concurrent operations on the cluster. Others wait, at a few hundred bytes each. The kernel bounds their
+/// number: one for each thread that is in a system call, and 192 in the background. Interrupted operations have their
+/// own limit.
 const RUNNING_MAX: usize = 1024;
 
 /// Leaves the other users a quarter of the streams of the connection to the leader.
@@ -49,7 +49,7 @@ pub type Paused<'a> = [RwLockWriteGuard<'a, ()>; 2];
 pub struct Admission {
     gates: [RwLock<()>; 2],
     running: FairQueue<Class>,
-    /// `None`: wait for ever.
+    /// `None` means no deadline.
     deadline: Option<Duration>,
     /// The mount is ending, and starts no operation.
     is_closed: AtomicBool,
@@ -58,7 +58,7 @@ pub struct Admission {
 }
 
 impl Admission {
-    /// `deadline` should be above the client's own, which gives better errors; this one is the last resort.
+    /// `deadline` is a last resort. It should exceed the client's own, which gives better errors.
     pub fn new(deadline: Option<Duration>) -> Admission {
         Admission {
             gates: Default::default(),
@@ -69,10 +69,10 @@ impl Admission {
         }
     }
 
-    /// Runs an operation and answers it, at the latest at the deadline, then with ETIMEDOUT.
+    /// Runs an operation and answers it. At the deadline it answers with ETIMEDOUT.
     ///
-    /// An operation whose caller has been answered still runs to its end: cutting it off in the middle could
-    /// leave half of a change behind. It keeps its place, so that what hangs stays bounded.
+    /// The operation then still runs to its end, because cancelling it could leave half of a change behind. It keeps
+    /// its slot, so the number of stuck operations stays bounded.
     pub async fn run<T>(
         &self,
         earlier: Earlier,
@@ -82,7 +82,7 @@ impl Admission {
         answer: impl FnOnce(Result<T, Errno>),
     ) {
         let mut operation = pin!(async {
-            // The earlier operations may still need a pass and a place.
+            // The earlier operations may still need a pass and a slot.
             earlier.ended().await;
             let pass = self.pass(gate).await;
             let _place = self.running.acquire(class, 1).await;

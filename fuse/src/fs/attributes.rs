@@ -23,7 +23,7 @@ const MODE_CHANGES_MAX: usize = 8;
 const WRITE: u8 = 2;
 
 impl Fs {
-    /// With the size and times that this mount's own writes give it, whether or not they are committed.
+    /// The size and the times include this mount's own writes, even if they are not committed.
     pub async fn getattr(&self, who: Requester, inode: InodeId, handle: Option<HandleId>) -> Result<Attr, Errno> {
         // Otherwise a read of data that was lost in a crash would find the end of the file, and no error.
         handle.map_or(Ok(()), |handle| self.handles.require_intact(handle))?;
@@ -59,8 +59,7 @@ impl Fs {
         }
     }
 
-    /// `handle` is the open file by which the caller asks (ftruncate): its right to change the size is that of
-    /// the open.
+    /// `handle` is the open file of an `ftruncate`. The permission to change the size then comes from the open.
     pub async fn setattr(
         &self,
         who: Requester,
@@ -151,8 +150,8 @@ impl Fs {
         }
     }
 
-    /// Takes from a file the set-id bits that a change of its bytes by another than root takes away. It costs nothing
-    /// for a file that has none, as `attr` knows it.
+    /// Removes the set-ID bits that a write by a user other than root must clear. It costs nothing if `attr` shows
+    /// none.
     pub async fn drop_privilege(&self, who: Requester, attr: &Attr) -> Result<(), Errno> {
         if !self.loses_privilege(who, attr) {
             return Ok(());
@@ -162,7 +161,7 @@ impl Fs {
         if privilege(mode) != 0 {
             let set = SetAttr { mode: Some(mode & !privilege(mode)), ..SetAttr::default() };
             self.dfs.setattr(&who.acting_as(self.privileged_for(attr)), attr.inode, set, None).await?;
-            // The kernel has asked for a write and does not know that this came of it.
+            // The kernel has sent only a write, and does not know that the mode has changed.
             self.dfs.take_back(attr.inode).await;
         }
         Ok(())
@@ -215,15 +214,15 @@ impl Fs {
     }
 }
 
-/// The bits by which running a file gives its runner more rights. Set-group-id on a file that the group cannot
-/// execute is an old mark of mandatory locking and stays.
+/// The bits that give a program more privileges when it runs. Set-group-ID on a file that the group cannot execute is
+/// the old marker for mandatory locking, and stays.
 pub(super) fn privilege(mode: u16) -> u16 {
     let group = if mode & GROUP_EXECUTE != 0 { mode & SET_GID } else { 0 };
     mode & SET_UID | group
 }
 
-/// Whether a change of mode only takes set-id bits away from a regular file. Before Linux 5.11 the kernel clears them
-/// this way at a write, in the name of the writer, who need not be the owner.
+/// Whether a change of mode only removes set-ID bits from a regular file. Before Linux 5.11, the kernel clears them
+/// this way at a write, as the writer, who need not be the owner.
 fn drops_privilege(attr: &Attr, set: &SetAttr) -> bool {
     let Some(mode) = set.mode else { return false };
     let only_mode = attr.kind == FileKind::File && *set == SetAttr { mode: set.mode, ..SetAttr::default() };

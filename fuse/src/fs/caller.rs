@@ -1,4 +1,4 @@
-//! On whose behalf a request is made.
+//! Determines the user on whose behalf a request is made.
 
 use std::fs;
 use std::sync::{LazyLock, Once};
@@ -10,25 +10,25 @@ use dfs_proto::msg::keys::{NOBODY, Users};
 
 use super::thread_files::{STATUS, SYSTEM_CALL};
 
-/// What the kernel says about who makes a request.
+/// The sender of a request, as the kernel identifies it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Requester {
     pub uid: u32,
     pub gid: u32,
     /// The thread that waits for the answer; 0 when it is in another pid namespace or in the kernel.
     pub thread: u32,
-    /// The cluster is told of another user, who has none of the thread's supplementary groups.
+    /// The cluster sees another user, who has none of the thread's supplementary groups.
     pub squashed: bool,
 }
 
-/// Which users are somebody else to the cluster, as exports(5) of NFS has it.
+/// Which users are mapped to another user for the cluster, as in NFS's exports(5).
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum Squash {
     #[default]
     Off,
     /// Root becomes this user and group.
     Root(Identity),
-    /// Everybody does.
+    /// All users become this user and group.
     All(Identity),
 }
 
@@ -53,7 +53,7 @@ impl Squash {
         match self {
             Squash::All(to) => squashed(to),
             Squash::Root(to) if who.uid == 0 => squashed(to),
-            // The group of root gives away as much as root in many trees.
+            // In many trees, root's group has as much access as root.
             Squash::Root(to) if who.gid == 0 => Requester { gid: to.gid, ..who },
             Squash::Root(_) | Squash::Off => who,
         }
@@ -79,9 +79,9 @@ impl Requester {
 
     /// Adds the supplementary groups, which FUSE does not pass on.
     ///
-    /// They are read for each request: a thread that gives up groups must lose them at once,
-    /// and a number that another thread has taken over must not inherit them. The thread stays as it is while
-    /// it waits for us. Root needs none, because permission bits do not bind it.
+    /// They are read for each request: a thread that drops groups must lose them at once, and a thread that reuses an
+    /// ID must not inherit them. The thread cannot change while it waits for the reply. Root needs no groups, because
+    /// permission bits do not restrict it.
     pub fn caller(self) -> Caller {
         let has_none = self.uid == 0 || self.thread == 0 || self.squashed;
         let groups = if has_none { Vec::new() } else { groups_of(self.thread) };
@@ -126,7 +126,8 @@ const PATH_CALLS: &[i64] = &[
 /// How often the mount gives up the processor to let a caller reach its wait, before it asks the leader instead.
 const YIELDS: u32 = 3;
 
-/// How often a caller is looked at that has not come to rest yet, a millisecond apart: it is about to wait for us.
+/// How often the mount checks a caller that is still running, a millisecond apart. The caller is about to block on the
+/// reply.
 const LOOKS: u32 = 50;
 
 impl Requester {
@@ -196,7 +197,7 @@ fn is_ordinary_user(status: &str, uid: u32) -> bool {
         && field("Groups:").split_ascii_whitespace().count() <= GROUPS_MAX
 }
 
-/// No groups where they cannot be read: that refuses too much rather than too little.
+/// Returns no groups if they cannot be read, which errs on the side of refusing access.
 fn groups_of(thread: u32) -> Vec<u32> {
     match STATUS.read(thread) {
         Ok(status) => parse_groups(&status),

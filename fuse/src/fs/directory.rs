@@ -1,4 +1,4 @@
-//! Directory streams: pages of entries behind the kernel's positions.
+//! Directory streams, which serve the kernel's positions from pages of entries.
 
 use std::sync::Arc;
 
@@ -22,22 +22,23 @@ use super::handles::{Handle, HandleId};
 const DOT: u64 = 1;
 const DOT_DOT: u64 = 2;
 
-/// Entries asked for at once. A page with attributes is about 100 KiB on the wire, and the kernel takes a
+/// The entries that one request fetches. A page with attributes is about 100 KiB on the wire, and the kernel takes a
 /// few hundred entries at a time.
 const PAGE_ENTRIES: u32 = 1024;
 
-/// Entries handed to the kernel at once, at most. It takes what fits its buffer, which is not told, and asks
-/// again for the rest: preparing many more than fit would be work for nothing.
+/// The most entries that are prepared for one reply. The kernel takes as many as fit into its buffer, whose size the
+/// mount does not know, and asks again for the rest. Preparing many more would be wasted work.
 const ANSWER_ENTRIES: usize = 256;
 
-/// An open directory: the page that was fetched last, in case the kernel did not take all of it, and the one behind it.
+/// An open directory. It keeps the last fetched page, in case the kernel did not take all of it, and prefetches the
+/// next.
 pub struct OpenDirectory {
     inode: InodeId,
     page: Mutex<Option<Arc<Page>>>,
     ahead: Mutex<Option<Ahead>>,
 }
 
-/// A page that is fetched while the one before it is read.
+/// A page that is prefetched while the previous one is read.
 struct Ahead {
     caller: Caller,
     after: u64,
@@ -51,7 +52,7 @@ impl Drop for Ahead {
     }
 }
 
-/// What goes into an answer: an entry with the position to go on from, and its attributes if asked for.
+/// An entry of a reply, with the position at which to continue, and its attributes if they were requested.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Listed {
     pub name: Vec<u8>,
@@ -66,7 +67,8 @@ impl OpenDirectory {
         OpenDirectory { inode, page: Mutex::new(None), ahead: Mutex::new(None) }
     }
 
-    /// The page behind `after`, if it was fetched. What has failed is tried again by who needs it.
+    /// The page after the cookie `after`, if it was prefetched. If the prefetch failed, the caller fetches the page
+    /// again.
     async fn fetched_ahead(&self, caller: &Caller, after: u64, attrs: bool) -> Option<Page> {
         let mut ahead = self.ahead.lock().take().filter(|ahead| ahead.is(caller, after, attrs))?;
         (&mut ahead.fetch).await.ok()?.ok()
@@ -78,13 +80,13 @@ impl OpenDirectory {
 }
 
 impl Fs {
-    /// Opens a directory stream. Whether it may be read is asked with its first page.
+    /// Opens a directory stream. The read permission is checked when its first page is fetched.
     pub fn open_directory(&self, inode: InodeId) -> HandleId {
         self.handles.insert(Handle::Directory(Arc::new(OpenDirectory::new(inode))))
     }
 
-    /// The entries behind `position`, which is 0 or one of those given out before; none at the end. The answer may hold
-    /// more than the kernel takes, and less than there is. `attrs` asks for attributes.
+    /// The entries after `position`, which is 0 or a position from an earlier reply. The result is empty only at the
+    /// end. It may have more entries than the kernel takes, and fewer than remain. `attrs` requests attributes.
     pub async fn list(
         &self,
         who: Requester,
@@ -112,7 +114,7 @@ impl Fs {
                 }
                 page => page?,
             };
-            // What lies above the top of the mount is not shown, not even as a number.
+            // The mount reveals nothing above its top, not even an inode number.
             let parent = if directory.inode == self.root.get() { self.root.get() } else { page.content.parent };
             let mut listed = dots(directory.inode, parent, behind);
             let entries = page.entries_after(behind);
@@ -127,7 +129,8 @@ impl Fs {
                     listed.push(entry);
                 }
             }
-            // All of these may have been removed since the page was read. Nothing would say that nothing follows.
+            // All of these may have been removed since the page was read, and an empty reply would signal the end of
+            // the directory.
             match entries.last() {
                 Some(last) if listed.is_empty() => behind = last.cookie,
                 _ => return Ok(listed),
@@ -135,7 +138,7 @@ impl Fs {
         }
     }
 
-    /// The page that has what lies behind `position`: the one that was read last, or a new one.
+    /// The page with the entries after `position`, which is the last fetched page or a new one.
     async fn page_behind(
         &self,
         directory: &OpenDirectory,
@@ -157,7 +160,7 @@ impl Fs {
         Ok(page)
     }
 
-    /// Half of the page before has been read: who has read so far goes on.
+    /// Prefetches the next page. A reader that has passed half of a page will probably continue.
     fn fetch_ahead(&self, directory: &OpenDirectory, caller: &Caller, after: u64, attrs: bool) {
         let mut ahead = directory.ahead.lock();
         if ahead.as_ref().is_some_and(|ahead| ahead.is(caller, after, attrs)) {
@@ -168,9 +171,9 @@ impl Fs {
         *ahead = Some(Ahead { caller: caller.clone(), after, attrs, fetch: tokio::spawn(fetch) });
     }
 
-    /// With attributes that the kernel may believe, if the page was `asked` for with them. Those in the page are as old
-    /// as the page, and an old size would make the kernel cut its cache: of a file that is being written here, it would
-    /// lose pages of a shared mapping that are not written back yet.
+    /// Prepares an entry, with attributes that the kernel may cache if the page was `asked` for with them. The
+    /// attributes in the page may be out of date, and an old size would make the kernel truncate its cache. For a file
+    /// that is being written here, that would lose the dirty pages of a shared mapping.
     async fn listed(
         &self,
         who: Requester,
@@ -210,8 +213,8 @@ impl Fs {
                 Ok(attr)
             }
             None => match self.dfs.getattr(caller, entry.inode).await {
-                // Since the page was read the name may have been given to another file. Who lists a directory need not be
-                // allowed to look names up in it.
+                // The name may refer to another file since the page was read. The look-up runs as root, because a user
+                // who may list a directory need not have permission to search it.
                 Err(error) if is_removed(&error) => self.dfs.lookup(&Caller::ROOT, directory, &entry.name).await,
                 known => known,
             },
@@ -229,11 +232,11 @@ impl Fs {
     }
 }
 
-/// A part of a directory that starts behind the cookie `after`.
+/// A part of a directory that starts after the cookie `after`.
 struct Page {
     after: u64,
     attrs: bool,
-    /// Before it was asked for.
+    /// A mark from before the page was requested.
     asked: Option<Mark>,
     content: DirPage,
 }
@@ -261,12 +264,12 @@ impl Page {
         Ok(Page { after, attrs, asked, content })
     }
 
-    /// The cookie behind which the next page begins, if there is one.
+    /// The cookie after which the next page begins, if there is one.
     fn next(&self) -> Option<u64> {
         self.content.entries.last().filter(|_| !self.content.end).map(|last| last.cookie)
     }
 
-    /// Whether a request for what lies behind `position` can be answered from this page.
+    /// Whether this page can answer a request for the entries after `position`.
     fn serves(&self, position: u64, attrs: bool) -> bool {
         if attrs && !self.attrs {
             return false;
@@ -280,7 +283,7 @@ impl Page {
         }
     }
 
-    /// Cookies need not rise from entry to entry: a position is found by equality.
+    /// Cookies need not increase from entry to entry, so this searches for an equal one.
     fn entries_after(&self, position: u64) -> &[DirEntry] {
         let entries = &self.content.entries;
         if position <= DOT_DOT && self.after == 0 || position == self.after {
@@ -293,7 +296,7 @@ impl Page {
     }
 }
 
-/// `.` and `..`, as far as they lie behind `position`. They carry no attributes: the kernel knows both.
+/// Those of `.` and `..` that come after `position`. They have no attributes, because the kernel knows both.
 fn dots(inode: InodeId, parent: InodeId, position: u64) -> Vec<Listed> {
     let dot = |name: &[u8], inode, position| Listed {
         name: name.to_vec(),

@@ -14,7 +14,7 @@ impl Errno {
     pub const NOT_FOUND: Errno = Errno(libc::ENOENT);
     pub const STALE: Errno = Errno(libc::ESTALE);
     pub const INVALID: Errno = Errno(libc::EINVAL);
-    /// An offset behind the end, or without data behind it.
+    /// The offset is beyond the end of the file, or no data follows it.
     pub const NO_SUCH_PLACE: Errno = Errno(libc::ENXIO);
     pub const NO_MEMORY: Errno = Errno(libc::ENOMEM);
     pub const NOT_SUPPORTED: Errno = Errno(libc::EOPNOTSUPP);
@@ -40,7 +40,8 @@ impl From<ErrorKind> for Errno {
     }
 }
 
-/// Logs what the number cannot say: for the operator when the cluster is at fault, else for debugging.
+/// Also logs the details that an errno cannot carry: for the operator if the cluster is at fault, and otherwise for
+/// debugging.
 impl From<dfs_client::Error> for Errno {
     fn from(error: dfs_client::Error) -> Errno {
         let errno = Errno::from(error.kind);

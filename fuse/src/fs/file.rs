@@ -1,4 +1,4 @@
-//! Open files: reading, writing, and the promises of flush and fsync.
+//! Open files: reading, writing, and the guarantees of `flush` and `fsync`.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -31,19 +31,19 @@ use crate::ledger::Record;
 /// The kernel opens a program in order to run it (`__FMODE_EXEC`; the number is part of the protocol).
 const OPEN_TO_EXECUTE: i32 = 0x20;
 
-/// What the kernel's page cache reads is a multiple of this in place and length, whatever its pages are.
+/// The offset and the length of a read into the page cache are multiples of this, whatever the kernel's page size.
 const PAGE: u64 = 4096;
 
 /// One bit of an access mask: execute.
 const EXECUTE: u8 = 1;
 
-/// A file as somebody opened it.
+/// One open of a file.
 pub struct OpenFile {
     file: File,
-    /// For an append handle: a second one that writes where it is told. See [`OpenFile::positioned`].
+    /// For an append handle, a second file that writes at explicit offsets. See [`OpenFile::positioned`].
     positioned: OnceCell<File>,
     open_inodes: Arc<OpenInodes>,
-    /// How many changes by others the client had seen when the kernel's pages were dropped last.
+    /// The number of other clients' changes that the client had seen when the kernel's pages were last dropped.
     foreign_changes: AtomicU64,
     /// The lock delegation under which a lock through this handle last refreshed the sizes of the other open files, or 0.
     pub(super) sizes_refreshed_under: AtomicU64,
@@ -61,10 +61,10 @@ pub struct SavedOpenFile {
     user: (u32, u32),
 }
 
-/// A file that is open but has no handle yet. Dropped, it is closed again.
+/// A file that is open but has no handle yet. Dropping it closes the file.
 pub struct Opened {
     file: OpenFile,
-    /// The pages that the kernel has of it are still right.
+    /// The kernel's cached pages of the file are still valid.
     pub keep_cache: bool,
     /// Reads and writes must not go through the kernel's cache.
     pub direct: bool,
@@ -78,17 +78,18 @@ pub enum Place {
     At(u64),
     /// As `At`, for pages of a shared mapping that the kernel writes back.
     Mapped(u64),
-    /// O_APPEND: where the file ends for the cluster; the kernel has `seen` it end there, which may be old.
+    /// O_APPEND: the bytes go to the file's end in the cluster. `seen` is the end that the kernel knows, which may be
+    /// out of date.
     End {
         seen: u64,
     },
 }
 
 impl Fs {
-    /// `flags` are those of open(2). Truncates if they say so.
+    /// `flags` are those of open(2), and can request a truncation.
     pub async fn open(&self, who: Requester, inode: InodeId, flags: i32) -> Result<Opened, Errno> {
         let file = if flags & OPEN_TO_EXECUTE != 0 {
-            // A program that may be run need not be readable.
+            // An executable program need not be readable.
             self.permitted(who, move |caller: Caller| async move { self.dfs.access(&caller, inode, EXECUTE).await })
                 .await?;
             let reader = if self.lacks_root { who.caller() } else { Caller::ROOT };
@@ -100,7 +101,7 @@ impl Fs {
         self.finish_open(who, file, flags, true).await
     }
 
-    /// Makes the file unless it is there, and opens it. `umask` counts unless the parent has a default ACL.
+    /// Creates the file unless it exists, and opens it. `umask` applies unless the parent has a default ACL.
     pub async fn create(
         &self,
         who: Requester,
@@ -117,7 +118,7 @@ impl Fs {
         let made = self.make_permitted(who, (parent, &name), NewNode::File, mode, options).await?;
         let file = match made.file {
             Some(file) => file,
-            // Found rather than made, and without a grant: open it as any other.
+            // The file already existed, and the reply has no grant, so it needs an ordinary open.
             None => self.dfs.open(&who.caller(), made.attr.inode, open_mode(flags)?).await?,
         };
         let opened = Opened { is_new: made.created, ..self.finish_open(who, file, flags, !made.created).await? };
@@ -184,7 +185,8 @@ impl Fs {
 
     fn opened(&self, file: File, user: (u32, u32)) -> Opened {
         let keep_cache = self.open_inodes.opened(file.inode(), content_tag(&file), file.mode());
-        // The kernel writes where it believes the file to end, into its cache as well; the bytes may land elsewhere.
+        // The kernel would also write an append into its cache, at the end that it knows, but the bytes may land
+        // elsewhere.
         let direct = file.mode().append || !file.mode().write && self.reads_directly(file.inode());
         let file = OpenFile {
             first_fill: self.open_inodes.fills(file.inode(), |fills| fills.mark()).unwrap_or(0),
@@ -223,8 +225,8 @@ impl Fs {
             self.open_inodes.cached(inode, pages_around(range.clone()));
             self.open_inodes.fills(inode, |fills| fills.begin(*thread, range.clone()))
         });
-        // To the kernel's page cache a short answer is the end of the file, and what follows it in the page is zeros.
-        // It asks for whole pages; anything else is a direct read, which may be given what there is.
+        // The page cache treats a short reply as the end of the file, and fills the rest of the page with zeros. It
+        // always asks for whole pages. Any other request is a direct read, which can accept a short reply.
         let for_pages = offset.is_multiple_of(PAGE) && u64::from(len).is_multiple_of(PAGE);
         let bytes = match for_pages {
             true => open.file.read(offset, len as usize).await?,
@@ -238,7 +240,8 @@ impl Fs {
         Ok(bytes)
     }
 
-    /// How many bytes were taken: all of them, or an error. `synced`: the descriptor has O_DSYNC or O_SYNC.
+    /// Writes all the bytes and returns their number, or fails. `synced` means that the descriptor has O_DSYNC or
+    /// O_SYNC.
     pub async fn write(
         &self,
         who: Requester,
@@ -310,15 +313,15 @@ impl Fs {
             self.drop_overtaken(inode, who.thread, open.first_fill, written, is_direct).await;
         }
         drop(appending);
-        // Behind a write that goes through its cache the kernel asks for that itself.
+        // After a write that goes through its cache, the kernel requests the sync itself.
         if self.sync_flag.is_set() || synced && open.file.mode().append {
             self.sync_file(&open).await?;
         }
         Ok(len)
     }
 
-    /// A descriptor is closed. Its changes and the mount's earlier changes of names are stored, or the caller learns why not.
-    /// `closer` is the kernel's number of the process, as an owner of locks.
+    /// Called when a descriptor is closed. It stores the file's changes and the mount's earlier changes of names, or
+    /// returns the reason why it cannot. `closer` is the kernel's lock owner ID of the process.
     pub async fn flush(&self, handle: HandleId, closer: u64) -> Result<(), Errno> {
         if let Some(broken) = self.handles.broken(handle) {
             // This reports the loss, so a program that opens the file again does not fail a second time.
@@ -329,7 +332,7 @@ impl Fs {
         let inode = open.file.inode();
         let kept = self.check_locks(handle, inode).await;
         let flushed = open.settle().await.and(self.store_for_release(handle, inode).await);
-        // After the bytes: whoever gets the lock next must find them.
+        // Unlock after storing the data, because the next holder of the lock must see it.
         let unlocked = self.unlock_process(inode, closer).await;
         if flushed.is_ok() && open.file.mode().write {
             self.announce_size(inode).await;
@@ -337,7 +340,7 @@ impl Fs {
         flushed.and(kept).and(unlocked)
     }
 
-    /// What `fsync` promises.
+    /// Provides the guarantee of `fsync`.
     pub(super) async fn sync_file(&self, open: &OpenFile) -> Result<(), Errno> {
         open.sync().await?;
         self.announce_size(open.file.inode()).await;
@@ -355,8 +358,8 @@ impl Fs {
         synced
     }
 
-    /// The last descriptor is gone. Pages of a shared mapping may have come after the last flush. This one is told of
-    /// no error any more; it is logged.
+    /// Called when the last descriptor is gone. Pages of a shared mapping may have been written after the last flush.
+    /// No program can receive an error any more, so errors are logged.
     pub async fn release(&self, handle: HandleId) -> Result<(), Errno> {
         match self.handles.remove(handle) {
             Some(Handle::File(open)) => {
@@ -396,14 +399,14 @@ impl OpenFile {
         Record::File { handle, inode: self.file.inode(), mode: self.file.mode(), user: self.user }
     }
 
-    /// The client's file, as which it was opened.
+    /// The client's file from the original open.
     pub fn client_file(&self) -> &File {
         &self.file
     }
 
-    /// The file for writes that name their offset. An append handle of the client ignores offsets, and yet such writes
-    /// come through one: pages of a shared mapping, and all after `fcntl` has taken O_APPEND away. The right to write
-    /// is that of the open, so it is not asked for again.
+    /// The file for writes with an explicit offset. An append handle of the client ignores offsets, but such writes can
+    /// arrive through one: the pages of a shared mapping, and all writes after `fcntl` has cleared O_APPEND. The write
+    /// permission comes from the open, and is not checked again.
     async fn positioned(&self, dfs: &Dfs) -> Result<&File, Errno> {
         if !self.file.mode().append {
             return Ok(&self.file);
@@ -416,7 +419,7 @@ impl OpenFile {
         Ok(self.positioned.get_or_try_init(open).await?)
     }
 
-    /// Whether others have changed the file since this was asked last; the first time it may be.
+    /// Whether other clients have changed the file since the last call. The first call may return true in any case.
     pub(super) fn saw_foreign_change(&self) -> bool {
         let now = self.file.foreign_changes();
         self.foreign_changes.swap(now, Ordering::Relaxed) != now
@@ -431,7 +434,7 @@ impl OpenFile {
         Ok(synced.and(self.file.sync().await)?)
     }
 
-    /// What `close` promises, of both: each is told for itself of bytes that were lost.
+    /// Provides the guarantee of `close` for both files. Each reports its own lost writes.
     pub(super) async fn settle(&self) -> Result<(), Errno> {
         let positioned = match self.positioned.get() {
             Some(positioned) => positioned.settle().await,

@@ -1,4 +1,4 @@
-//! Ranges of open files: allocating, punching, seeking data and holes, copying without moving bytes.
+//! Operations on ranges of open files: allocating, punching holes, seeking data and holes, and cloning.
 
 use dfs_client::Fallocate;
 use dfs_client::api::tokens::Use;
@@ -20,7 +20,8 @@ pub struct Start {
 }
 
 impl Fs {
-    /// `mode` is that of fallocate(2). No space is reserved: a chunk takes room when its bytes come.
+    /// `mode` is that of fallocate(2). No space is reserved, because a chunk takes space only when its bytes are
+    /// written.
     pub async fn allocate(
         &self,
         who: Requester,
@@ -58,7 +59,7 @@ impl Fs {
         found.ok_or(Errno::NO_SUCH_PLACE)
     }
 
-    /// How many bytes were copied: some, or 0 at the end of the source.
+    /// Returns the number of bytes copied, which is 0 only at the end of the source.
     pub async fn copy_range(&self, who: Requester, from: Start, to: Start, len: u64) -> Result<u64, Errno> {
         let source = self.handles.file(from.handle)?;
         let target = self.handles.file(to.handle)?;

@@ -1,4 +1,4 @@
-//! What the mount does before and after an operation, whichever it is.
+//! The steps that the mount takes before and after every operation.
 
 use std::sync::atomic::Ordering;
 

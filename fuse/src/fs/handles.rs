@@ -17,7 +17,7 @@ use crate::ledger::{Entry, Ledger, Record};
 /// Each worker of a mount has this many bits of handle numbers to itself.
 const NUMBER_BITS: u32 = 40;
 
-/// Something open, with the state that belongs to being open.
+/// An open file or directory, with its state.
 #[derive(Clone)]
 pub enum Handle {
     File(Arc<OpenFile>),
@@ -33,7 +33,7 @@ pub struct Broken {
     pub had_lock: bool,
 }
 
-/// How the kernel names a handle: never 0, never used again.
+/// The kernel's ID of a handle. It is never 0, and is never reused.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct HandleId(pub u64);
 

@@ -1,4 +1,4 @@
-//! The inodes that the kernel holds, and what it was last told about them.
+//! The inodes that the kernel holds, and the attributes that it last received for them.
 //!
 //! An entry lasts until the kernel has forgotten every lookup, so the kernel's inode cache bounds the table.
 

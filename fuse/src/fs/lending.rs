@@ -1,4 +1,4 @@
-//! For how long the kernel believes what it is told.
+//! The TTLs for which the kernel may cache names and attributes.
 
 use std::ffi::OsStr;
 use std::time::Duration;
@@ -10,15 +10,15 @@ use dfs_proto::{Attr, InodeId};
 use super::Fs;
 use super::names::parse;
 
-/// At most so long, but for names in a busy private directory (`Dfs::lend_name`). The kernel checks permissions in each
-/// directory of a path right after it has looked that up, and would ask for the attributes a second time. Whoever
-/// changes an inode of which a kernel may not have heard yet, or looks first into a private directory, waits a little
-/// longer than the kernel may believe.
+/// The longest TTL, except for names in a busy delegated directory (`Dfs::lend_name`). The kernel checks permissions in
+/// each directory of a path right after looking it up, and would otherwise ask for the attributes a second time. A
+/// client waits slightly longer than the TTL if it changes an inode whose invalidation may not have reached a kernel,
+/// or is the first to access a delegated directory.
 const TTL: Duration = Duration::from_millis(100);
 
 impl Fs {
-    /// Attributes that it is about to be told. Not of a file that is being written here, whose size and times change
-    /// without anybody's asking.
+    /// The TTL of attributes that the kernel is about to receive. It is zero for a file that is open for writing here,
+    /// whose size and times can change at any time.
     pub fn attr_ttl(&self, attr: &Attr) -> Duration {
         match self.open_inodes.is_writable(attr.inode) {
             true => Duration::ZERO,
@@ -33,17 +33,17 @@ impl Fs {
         if attr.mode & SET_ID_BITS == 0 { self.dfs.lend(attr, TTL) } else { self.attr_ttl(attr) }
     }
 
-    /// That a name, which was looked up, leads to this inode.
+    /// The TTL of a name that a look-up has resolved to this inode.
     pub fn name_ttl(&self, parent: InodeId, name: &OsStr, attr: &Attr) -> Duration {
         parse(name).map_or(Duration::ZERO, |name| self.dfs.lend_name(parent, &name, attr, TTL))
     }
 
-    /// As `name_ttl`, of a name that was listed.
+    /// As `name_ttl`, for a name in a listing.
     pub fn listed_name_ttl(&self, parent: InodeId, name: &OsStr, attr: &Attr) -> Duration {
         parse(name).map_or(Duration::ZERO, |name| self.dfs.lend_listed_name(parent, &name, attr, TTL))
     }
 
-    /// Whom to ask to forget attributes. Before that nothing is believed.
+    /// Sets the callback that invalidates the kernel's attributes. Until then, the kernel may cache nothing.
     pub fn set_take_back(&self, take_back: TakeBack) {
         self.dfs.set_take_back(take_back);
     }

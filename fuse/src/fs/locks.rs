@@ -1,8 +1,8 @@
 //! `flock` and `fcntl` locks.
 //!
-//! The cluster keeps the locks; here is noted which owners may have some, so that they are given back when
-//! their descriptors close, and so that nobody goes on under a lock that was lost with its session. A file
-//! that was never locked through this mount costs one look at a counter.
+//! The cluster stores the locks. This module records which owners may hold some, so that it can release them when their
+//! descriptors close, and can stop a program whose lock was lost with its session. For a file that was never locked
+//! through this mount, the only cost is reading one counter.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -28,21 +28,22 @@ use super::handles::HandleId;
 use super::lost_locks::Fence;
 use crate::ledger::{Entry, Ledger, Record};
 
-/// Requests that wait for locks at one time. Each has a thread of a program that waits with it.
+/// The most requests that wait for locks at one time. Each blocks a thread of a program.
 const WAITING_MAX: usize = 4096;
 
 /// A signal ends a wait only after this time, so that frequent signals do not keep a program from getting a free lock.
 const UNINTERRUPTED: Duration = Duration::from_millis(100);
 
-/// Gates that keep changes of one file's locks apart; files share them at no cost but some waiting.
+/// The number of striped mutexes that serialize the changes of a file's locks. Files that share one only wait a little
+/// longer.
 const GATES: usize = 256;
 
-/// A lock as the kernel asks for it.
+/// A lock request from the kernel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LockRequest {
     pub owner: LockOwner,
     pub range: LockRange,
-    /// `None`: unlock.
+    /// `None` means unlock.
     pub mode: Option<LockMode>,
     pub process: u32,
 }
@@ -54,13 +55,14 @@ impl LockRequest {
 }
 
 pub struct Locks {
-    /// By inode; an owner is noted before it asks for its first lock.
+    /// By inode. An owner is recorded before it requests its first lock.
     owners: Mutex<HashMap<InodeId, HashMap<LockOwner, Owner>>>,
     /// Inodes in `owners`.
     locked: AtomicUsize,
-    /// One change of an inode's locks at a time, so that a note and its lock come and go together.
+    /// Serializes the changes of an inode's locks, so that an owner's record and its lock are added and removed
+    /// together.
     gates: Vec<tokio::sync::Mutex<()>>,
-    /// Inodes with handles that have ended and whose locks are still being given back.
+    /// The inodes with closed handles whose locks are still being released.
     ending: Mutex<HashMap<InodeId, usize>>,
     ended: Notify,
     waiting: Semaphore,
@@ -71,13 +73,13 @@ pub struct Locks {
     ledger: Arc<Ledger>,
 }
 
-/// Somebody who may have locks on an inode.
+/// An owner that may hold locks on an inode.
 #[derive(Clone)]
 struct Owner {
     session: SessionId,
-    /// Those that its locks came through.
+    /// The handles through which it took its locks.
     handles: BTreeMap<u64, Option<Arc<Entry>>>,
-    /// Some lock was had, or perhaps had.
+    /// It has got a lock, or may have got one.
     holds: bool,
     /// The last process that asked for a lock. It may end before the lock does.
     locker: Option<Locker>,
@@ -112,7 +114,7 @@ pub struct SavedOwner {
     is_fenced: bool,
 }
 
-/// The end of a handle with locks: until it is dropped, requests for locks on the inode wait.
+/// Marks the closing of a handle with locks. Until it is dropped, lock requests on the inode wait.
 pub struct Ending {
     fs: Arc<Fs>,
     inode: InodeId,
@@ -262,8 +264,8 @@ impl Locks {
         of_inode.filter(|(_, noted)| noted.handles.contains_key(&handle.0)).map(|(owner, _)| *owner).collect()
     }
 
-    /// Waits until no handle of the inode is about to give its locks back: a program that was told that its
-    /// descriptor is closed may take the lock again at once.
+    /// Waits until no closed handle of the inode is still releasing its locks. A program whose `close` has returned may
+    /// take the same lock again at once.
     async fn wait_for_ends(&self, inode: InodeId) {
         loop {
             let ended = self.ended.notified();
@@ -297,8 +299,8 @@ impl Fs {
         lockers
     }
 
-    /// What stands in the way of a lock. `fcntl` only: `flock` cannot ask. Locks of other mounts have no
-    /// process here.
+    /// Finds a lock that conflicts with the request. Only `fcntl` has this query. A lock of another mount has no
+    /// process ID here.
     pub async fn test_lock(&self, handle: HandleId, request: LockRequest) -> Result<Option<LockClaim>, Errno> {
         let inode = self.handles.file(handle)?.client_file().inode();
         let Some(mode) = request.mode else { return Err(Errno::INVALID) };
@@ -352,7 +354,7 @@ impl Fs {
         let _asking = self.locks.ask(who, inode, request);
         let is_flock = claim.owner.space == LockSpace::Whole;
         if is_flock && self.locks.owner(inode, claim.owner).is_some() {
-            // flock(2): a lock that is converted is given up first if the new one is not to be had at once.
+            // As flock(2) specifies, a conversion first releases the old lock if the new one is not available at once.
             match self.take(handle, &open, claim, Chance::Now).await {
                 Err(Errno::WOULD_BLOCK) => self.unlock(inode, claim.owner, claim.range).await?,
                 done => return done.map(drop),
@@ -426,7 +428,7 @@ impl Fs {
         Ok(None)
     }
 
-    /// Says whether the cluster was not asked.
+    /// Takes the lock, and returns whether it was granted locally, without asking the cluster.
     async fn take(&self, handle: HandleId, open: &OpenFile, claim: LockClaim, chance: Chance) -> Result<bool, Errno> {
         loop {
             let session = self.lock_session(open.client_file().inode(), claim.owner).await?;
@@ -447,11 +449,11 @@ impl Fs {
     ) -> Result<bool, Errno> {
         let inode = open.client_file().inode();
         if claim.mode == LockMode::Shared {
-            // He may have had it for himself alone until now.
+            // This may downgrade an exclusive lock of the same owner.
             self.store_for_next(inode, claim.owner).await?;
         }
         let _alone = self.locks.gate(inode).lock().await;
-        // Before the request goes out: it may be done although no answer comes.
+        // Record the owner before sending the request, which may succeed even if no reply arrives.
         self.locks.note(inode, claim.owner, handle, session);
         let outcome = lock_in_turn(&self.dfs, session, inode, claim, chance).await;
         if let Err(error) = &outcome {
@@ -469,10 +471,10 @@ impl Fs {
         Ok(given_here)
     }
 
-    /// Whoever gets a lock reads what was written under it before: caches hold nothing older from here on.
+    /// Drops stale cached data, so that the new holder of a lock reads what earlier holders have written.
     async fn see_what_others_wrote(&self, open: &OpenFile, session: SessionId) {
         let inode = open.client_file().inode();
-        // The answer tells the client of a newer version. If it cannot be had, reading asks again.
+        // The reply tells the client of a newer version. If this request fails, the next read asks again.
         if let Err(error) = self.dfs.getattr(&Caller::ROOT, inode).await {
             tracing::debug!(%inode, %error, "cannot refresh attributes after taking a lock");
         }
@@ -522,8 +524,8 @@ impl Fs {
         self.give_back(inode, owner, range).await.and(stored)
     }
 
-    /// Takes an owner's locks away. Costs nothing if it never had any. Fails with ENOLCK, once, if they were
-    /// lost before.
+    /// Releases an owner's locks. It costs nothing if the owner never had any. If they were lost earlier, it fails once
+    /// with ENOLCK.
     async fn give_back(&self, inode: InodeId, owner: LockOwner, range: LockRange) -> Result<(), Errno> {
         let _alone = self.locks.gate(inode).lock().await;
         loop {
@@ -546,8 +548,8 @@ impl Fs {
         }
     }
 
-    /// Fails with EIO if a lock that came through this handle has been lost: what is read or written now
-    /// would not be what the lock was to protect.
+    /// Fails with EIO if a lock that was taken through this handle has been lost, because it no longer protects reads
+    /// and writes.
     pub(super) async fn check_locks(&self, handle: HandleId, inode: InodeId) -> Result<(), Errno> {
         for owner in self.locks.through(inode, handle) {
             let valid = self.valid_session(inode, owner).await;
@@ -556,7 +558,7 @@ impl Fs {
         Ok(())
     }
 
-    /// A process closes a descriptor: POSIX takes all its `fcntl` locks of the file away.
+    /// When a process closes a descriptor, POSIX releases all of its `fcntl` locks on the file.
     pub(super) async fn unlock_process(&self, inode: InodeId, number: u64) -> Result<(), Errno> {
         let owner = LockOwner { space: LockSpace::Range, number };
         if self.locks.owner(inode, owner).is_none() {
@@ -575,7 +577,7 @@ impl Fs {
         }
     }
 
-    /// Says that a handle ends; called at once, in the order in which the kernel sends its requests.
+    /// Records that a handle is closing. Call it at once, in the order in which the kernel sends its requests.
     pub fn end_locks(self: &Arc<Self>, handle: HandleId) -> Option<Ending> {
         if self.locks.none() {
             return None;
@@ -598,8 +600,8 @@ impl Fs {
         }
     }
 
-    /// Gives back what was locked through a handle that has ended. Nobody hears of an error; the end of the
-    /// session takes what is left.
+    /// Releases the locks that were taken through a closed handle. No program receives an error, and the end of the
+    /// session releases any locks that remain.
     pub(super) async fn unlock_handle(&self, handle: HandleId, inode: InodeId) {
         for owner in self.locks.through(inode, handle) {
             if let Err(error) = self.unlock_at_last(inode, owner).await {

@@ -104,7 +104,7 @@ impl Moves {
         }
     }
 
-    /// This mount has made a rename.
+    /// Records a rename by this mount.
     pub fn renamed(&self, thread: u32, from: Place, to: Place, is_exchange: bool, now: Instant) {
         let mut tables = self.0.lock();
         let (moved, other) = (tables.inode_at(from), tables.inode_at(to));

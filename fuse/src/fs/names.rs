@@ -1,4 +1,4 @@
-//! Names: looking up, making, linking, renaming, removing.
+//! Operations on names: looking up, creating, linking, renaming and removing.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -19,8 +19,8 @@ use super::moves::Place;
 /// Permission bits with setuid, setgid and sticky.
 pub const MODE_MASK: u32 = 0o7777;
 
-/// How often in a row a symlink may be replaced between the answer to a look-up and the question for its target. Each
-/// time takes a change that is replicated, and the question less than that.
+/// How often in a row a symlink may be replaced between its look-up and the request for its target. Each replacement
+/// needs a replicated change, which takes longer than that request.
 const REPLACED_MAX: usize = 8;
 
 impl Fs {
@@ -52,8 +52,8 @@ impl Fs {
         }
     }
 
-    /// Of a symlink the target is read as well: the kernel asks for it next, by the symlink's number, and another mount
-    /// may have put a new one in its place by then.
+    /// For a symlink, this also reads the target. The kernel asks for that next by inode number, and another mount may
+    /// have replaced the symlink by then.
     async fn find(&self, who: Requester, parent: InodeId, name: &OsStr) -> Result<Attr, Errno> {
         let name = &parse(name)?;
         // Outdated attributes get no TTL, so the kernel asks again before it shows them.
@@ -72,7 +72,7 @@ impl Fs {
                 Err(error) if error.kind == ErrorKind::Stale => {
                     attr = self.permitted(who, look_up).await.map_err(failed)?
                 }
-                // Whoever wants to know the target hears of it.
+                // A later `readlink` reports the error.
                 Err(_) => break,
             }
         }
@@ -118,8 +118,8 @@ impl Fs {
         Ok(target)
     }
 
-    /// `mode` holds the file type as well. `umask` counts unless the parent has a default ACL. Fails with EINVAL for a
-    /// type that has calls of its own.
+    /// `mode` includes the file type. `umask` applies unless the parent has a default ACL. Fails with EINVAL for a type
+    /// that has its own system call.
     pub async fn make_node(
         &self,
         who: Requester,
@@ -193,7 +193,7 @@ impl Fs {
         Ok(groups::handle_at(&self.dfs, directory).await?.sync_names().await?)
     }
 
-    /// As `sync_names`, and the bytes of every file of this mount are stored.
+    /// As `sync_names`, and also stores the data of every file of this mount.
     pub async fn store_all(&self) -> Result<(), Errno> {
         self.dfs.store_all().await?;
         dfs_client::api::activity::report_idle(&self.dfs).await;

@@ -1,4 +1,4 @@
-//! What is known about each open file's pages in the kernel's cache.
+//! Tracks the state of each open file's pages in the kernel's cache.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -18,15 +18,15 @@ const WRITING_THREADS_MAX: usize = 64;
 /// Separate ranges of cached pages that are tracked for one file.
 const RANGES_MAX: usize = 1024;
 
-/// Decides at each open whether the kernel may keep the pages it has. A version here is the client's `content_tag`.
+/// Decides at each open whether the kernel may keep its cached pages. A version here is the client's `content_tag`.
 ///
-/// The pages of a file are *of version v* if each of them was read through handles that were opened at
-/// version v. A handle may go on reading what it saw when it was opened, so while handles of two versions
-/// are open, and once the file has been written here, nothing is known until all of them are closed.
+/// The pages of a file *have version v* if all of them were read through handles that were opened at version v. A
+/// handle may keep reading the content from the time of its open. The pages' version is therefore unknown while handles
+/// of two versions are open, or after a write on this mount, until all handles are closed.
 ///
-/// The kernel drops older pages when it gets the answer to an open, and nobody tells when that is. Another open
-/// that is answered at the same time must not rely on it. So pages are of a version only once a handle of that
-/// version has been closed: its open has long been answered then.
+/// The kernel drops older pages when it gets the reply to an open, and the mount cannot tell when that happens. A
+/// concurrent open must not rely on it. Pages therefore get a version only when a handle of that version has been
+/// closed, which proves that the kernel has processed its open.
 #[derive(Default)]
 pub struct OpenInodes {
     inodes: Mutex<HashMap<InodeId, Pages>>,
@@ -35,15 +35,15 @@ pub struct OpenInodes {
 #[derive(Default)]
 struct Pages {
     version: Option<u64>,
-    /// The version of all handles; the kernel may not have dropped the pages of before yet.
+    /// The version of all open handles. The kernel may not have dropped the older pages yet.
     dropping: Option<u64>,
     handles: usize,
-    /// Those of the handles that may write.
+    /// The number of handles that may write.
     writers: usize,
     /// The threads that have written through them. 0 stands for one that the mount cannot see or has not remembered.
     writing_threads: Vec<u32>,
     readers: usize,
-    /// Those that may do both, and so allow stores through a mapping.
+    /// The number of handles that may read and write, and so allow stores through a mapping.
     mappers: usize,
     /// While a task follows the file's size: whether a token was recalled since it last looked.
     following: Option<bool>,
@@ -72,8 +72,8 @@ impl Pages {
 }
 
 impl OpenInodes {
-    /// Counts a handle that was opened at `version`. Answers whether the cached pages are of it; if not, the
-    /// kernel must drop them, which it does before the open returns.
+    /// Counts a handle that was opened at `version`, and returns whether the cached pages have that version. If not,
+    /// the kernel must drop them, which it does before the open returns.
     pub fn opened(&self, inode: InodeId, version: u64, mode: OpenMode) -> bool {
         let mut inodes = self.inodes.lock();
         if inodes.len() >= 2 * capacity(CLOSED_MAX) {
@@ -95,7 +95,7 @@ impl OpenInodes {
         keep
     }
 
-    /// Uncounts a handle.
+    /// Records that a handle was closed.
     pub fn closed(&self, inode: InodeId, mode: OpenMode) {
         let mut inodes = self.inodes.lock();
         let Some(pages) = inodes.get_mut(&inode) else { return };
@@ -117,7 +117,7 @@ impl OpenInodes {
         }
     }
 
-    /// The file changes through this mount: its next version may hold other mounts' bytes as well, which the
+    /// Records a change through this mount. The file's next version may also include other mounts' bytes, which the
     /// cached pages lack.
     pub fn changed(&self, inode: InodeId) {
         let mut inodes = self.inodes.lock();
@@ -260,7 +260,7 @@ impl OpenInodes {
     }
 }
 
-/// Drops closed files until `CLOSED_MAX` are left of all, in no order: it is a cache.
+/// Evicts arbitrary closed files until `CLOSED_MAX` entries are left in total. The entries are only a cache.
 fn forget_closed(inodes: &mut HashMap<InodeId, Pages>) {
     let mut excess = inodes.len() - capacity(CLOSED_MAX);
     inodes.retain(|_, pages| {

@@ -29,7 +29,7 @@ pub enum Charge {
 }
 
 impl Charge {
-    /// The adapter sets that of reads and writes.
+    /// The adapter itself sets the charge of reads and writes.
     pub fn of(call: &str) -> Charge {
         match call {
             // A wait would keep a file or a lock from other programs. The kernel itself sends `getxattr` before writes.

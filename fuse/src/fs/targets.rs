@@ -1,12 +1,12 @@
-//! Where symlinks lead, remembered by their numbers. A symlink's target never changes and its number is never used
-//! again, so what is remembered is right for ever; it is bounded, the oldest goes first.
+//! Caches the targets of symlinks by inode number. A target never changes and an inode number is never reused, so
+//! entries never become stale. The cache is bounded, and evicts the oldest entry first.
 
 use std::collections::{HashMap, VecDeque};
 
 use dfs_proto::InodeId;
 use parking_lot::Mutex;
 
-/// Bytes of all targets, with what it takes to remember one.
+/// The total size of the cached targets, including the overhead of each entry.
 const BYTES_MAX: usize = 4 << 20;
 const OVERHEAD: usize = 100;
 

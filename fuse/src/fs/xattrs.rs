@@ -32,7 +32,7 @@ impl Fs {
         Ok(self.permitted(who, get).await?)
     }
 
-    /// The names as listxattr(2) wants them: a NUL behind each.
+    /// The names in the format of listxattr(2), each followed by NUL.
     pub async fn list_xattrs(&self, who: Requester, inode: InodeId) -> Result<Vec<u8>, Errno> {
         if self.kinds(inode).await?.is_empty() {
             return Ok(Vec::new());

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-/// How long systemd may take to tell its state.
+/// How long systemd may take to report its state.
 const ASK: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy)]

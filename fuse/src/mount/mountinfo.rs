@@ -1,4 +1,4 @@
-//! What is mounted where, without touching it: a `stat` of a mount point may hang with its file system.
+//! Reads the mount table. It never accesses a mount point, because a `stat` hangs if the file system does.
 
 use std::ffi::OsString;
 use std::fs;
@@ -18,12 +18,12 @@ pub struct Mounted {
     pub mountpoint: PathBuf,
     /// The flags of this mount point, such as `rw,nosuid`.
     pub options: String,
-    /// `fuse.dfs` for a mount of ours.
+    /// `fuse.dfs` for a dfs mount.
     pub fs_type: String,
     pub source: String,
 }
 
-/// What is on top at `path`, which must be absolute and without symlinks.
+/// The topmost mount at `path`, which must be absolute and free of symlinks.
 pub fn mounted_at(path: &Path) -> io::Result<Option<Mounted>> {
     Ok(topmost(&fs::read("/proc/self/mountinfo")?, path))
 }

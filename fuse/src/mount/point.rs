@@ -1,4 +1,4 @@
-//! The mount point: may it be used, and how is it given back.
+//! Checks whether a mount point can be used, and releases it at the end.
 
 use std::ffi::OsString;
 use std::fs;
@@ -16,19 +16,19 @@ use tokio::time::{Instant, sleep, timeout};
 use super::ending::Patience;
 use super::mountinfo::{Mounted, all, mounted_at};
 
-/// The type that mounts of ours carry in the mount table.
+/// The type of dfs mounts in the mount table.
 const FS_TYPE: &str = "fuse.dfs";
 
-/// How long a mounted file system may take to show that it lives.
+/// How long a mounted file system may take to respond to a liveness check.
 const PROBE: Duration = Duration::from_secs(5);
 
 /// The pause between two attempts to unmount while programs use the mount.
 const BUSY_PAUSE: Duration = Duration::from_millis(200);
 
-/// Dead mounts that may lie on top of each other: one of each crash since the last clean-up.
+/// The most dead mounts that may be stacked on one directory. Each crash since the last clean-up leaves one.
 const DEAD_MOUNTS_MAX: usize = 16;
 
-/// A mount point on which no FUSE file system lives.
+/// A mount point without a live FUSE file system.
 #[derive(Debug)]
 pub struct Claimed {
     /// Without symlinks.
@@ -167,20 +167,20 @@ fn is_connection_lost(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::ENOTCONN | libc::ECONNABORTED))
 }
 
-/// One that does not answer in time is taken to live: its process may only be slow.
+/// A mount that does not respond in time counts as alive, because its process may only be slow.
 async fn is_dead(path: &Path) -> bool {
     let path = path.to_owned();
-    // The kernel may remember the attributes of a dead mount, but not how full it is.
+    // The kernel may have cached the attributes of a dead mount, but it never caches `statvfs`.
     let ask = move || rustix::fs::statvfs(&path).map_err(io::Error::from);
     let answer = timeout(PROBE, on_own_thread(ask)).await;
     matches!(answer, Ok(Some(Err(error))) if is_connection_lost(&error))
 }
 
-/// For calls that may hang in the kernel: a thread of tokio's pool would hold up the end of the runtime. `None` if no
-/// thread could be had.
+/// Runs a call that may hang in the kernel on its own thread, because a thread of tokio's pool would block the
+/// runtime's shutdown. Returns `None` if no thread can be started.
 pub(super) async fn on_own_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     let (done, result) = oneshot::channel();
-    // Nobody may be waiting any more.
+    // The caller may have stopped waiting.
     let work = move || drop(done.send(work()));
     std::thread::Builder::new().name("mount-point".to_owned()).spawn(work).ok()?;
     result.await.ok()

@@ -67,7 +67,7 @@ impl Child {
         })
     }
 
-    /// Notes that the worker serves, and from now on checks whether it has died.
+    /// Records that the worker is serving, and starts to check whether it has died.
     pub fn begin_serving(&mut self, status: Status) -> anyhow::Result<()> {
         let status = Arc::new(status);
         let (watched, has_died) = (Arc::downgrade(&status), self.has_died.clone());

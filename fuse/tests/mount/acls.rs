@@ -42,7 +42,7 @@ fn named_users_and_groups_get_what_the_list_gives() {
     nobody(&[], "cat file", false);
     nobody(&[4711], "cat file && echo y >> file", true);
 
-    // The mask takes it away, and gives it back.
+    // The mask revokes the group's access, and then restores it.
     set_mode(&path, 0o600);
     nobody(&[4711], "cat file", false);
     set_mode(&path, 0o640);
@@ -50,7 +50,7 @@ fn named_users_and_groups_get_what_the_list_gives() {
     nobody(&[4711], "echo y >> file", false);
     assert_eq!(entries(&path), ["user::rw-", "group::---", "group:4711:rw-", "mask::r--", "other::---"]);
 
-    // Whoever is named gets no more than that, though others would.
+    // A named user gets only the rights in that entry, even if others have more.
     setfacl(&path, &["-b", "-m", "u:65534:-,g::r,o::rw"]);
     nobody(&[], "cat file", false);
 }

@@ -1,4 +1,4 @@
-//! What files hold, on one mount.
+//! File contents, on one mount.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -26,7 +26,7 @@ fn random_reads_and_writes_agree_with_a_model() {
     }
 }
 
-/// Four hundred random operations on a file of up to 3 MiB, and on a vector.
+/// Applies 400 random operations to a file of up to 3 MiB and to a vector, and compares the two.
 fn agree_with_a_model(path: &Path, seed: u64) {
     const SIZE_MAX: usize = 3 << 20;
     let mut random = StdRng::seed_from_u64(seed);
@@ -165,7 +165,7 @@ fn an_append_descriptor_that_gave_up_appending_writes_where_it_is_told() {
 fn a_descriptor_that_appends_from_some_moment_on_writes_behind_what_there_is() {
     let Some(dir) = on_mount("also appends at the real end of the file") else { return };
     let path = dir.path().join("log");
-    // As `make` does with the file that its output goes to.
+    // `make` does the same with the file that receives its output.
     let mut log = File::create(&path).unwrap();
     log.write_all(b"one,").unwrap();
     rustix::fs::fcntl_setfl(&log, rustix::fs::OFlags::APPEND).unwrap();
@@ -241,7 +241,7 @@ fn a_large_file_across_chunks_keeps_every_byte_and_can_be_mapped() {
     let mut mapped = blake3::Hasher::new();
     mapped.update_mmap(&path).unwrap();
     assert_eq!(mapped.finalize(), written, "by mmap");
-    // The seam between two chunks.
+    // Read across the boundary between two chunks.
     let mut seam = vec![0; 2 << 20];
     File::open(&path).unwrap().read_exact_at(&mut seam, 63 << 20).unwrap();
     assert!(seam[..1 << 20] == noise(63, 1 << 20) && seam[1 << 20..] == noise(64, 1 << 20));

@@ -13,7 +13,7 @@ use crate::on_mount;
 const LISTING: &str = "A directory listing returns every entry that was there for the whole of it exactly once; \
     entries that come or go meanwhile may or may not appear.";
 
-/// Makes `count` empty files on several threads: each waits for the cluster.
+/// Creates `count` empty files. It uses several threads, because each creation waits for the cluster.
 fn fill(dir: &Path, count: usize) {
     const THREADS: usize = 8;
     std::thread::scope(|scope| {

@@ -1,4 +1,4 @@
-//! Times, space, and what is not supported, on one mount.
+//! Timestamps, space and unsupported operations, on one mount.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
@@ -43,7 +43,7 @@ fn one_time_is_set_without_the_other() {
     assert!(last.mtime() >= before.mtime());
 }
 
-/// The other mount reads, so that no page of the writer answers it.
+/// The other mount does the read, so that the writer's page cache cannot serve it.
 #[test]
 fn reading_sets_an_old_atime() {
     let Some((dir, other)) = on_two_mounts(

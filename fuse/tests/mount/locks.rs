@@ -22,7 +22,7 @@ const ENDS: &str = "A process that closes any descriptor of a file loses its `fc
     open file end when its last descriptor is closed.";
 const CAN_BE_KILLED: &str = "A process that waits can be killed at once, and a signal with a handler interrupts it";
 
-/// Longer than anything here takes on a machine that is busy with other tests.
+/// Longer than any step takes on a machine that is busy with other tests.
 const DEADLINE: Duration = Duration::from_secs(60);
 
 fn open(dir: &Path) -> File {
@@ -34,7 +34,7 @@ fn range(kind: i32, start: i64, len: i64) -> libc::flock {
     libc::flock { l_type: kind as i16, l_whence: libc::SEEK_SET as i16, l_start: start, l_len: len, l_pid: 0 }
 }
 
-/// Of this open file: threads of one process then exclude each other like processes.
+/// Takes an open file description lock, so that threads of one process exclude each other as processes do.
 fn lock_open_file(file: &File, kind: i32, start: i64, len: i64) -> Result<(), Errno> {
     fcntl(file, FcntlArg::F_OFD_SETLK(&range(kind, start, len))).map(|_| ())
 }
@@ -69,7 +69,7 @@ fn holder(dir: &Path) -> Child {
     child
 }
 
-/// A program that waits for the lock file of `dir` and ends when it has it.
+/// Starts a program that waits for the lock file of `dir` and exits once it has the lock.
 fn waiter(dir: &Path) -> Child {
     let child = Command::new("flock").args(["lock", "true"]).current_dir(dir).spawn().unwrap();
     let call = format!("/proc/{}/syscall", child.id());
@@ -88,7 +88,7 @@ fn whole_file_locks_reach_the_other_mount() {
     flock(&here, FlockOperation::Unlock).unwrap();
     assert!(try_flock(&there));
     assert!(!try_flock(&here));
-    // A second open file of one mount is another owner too.
+    // A second open file on the same mount is also a separate lock owner.
     assert!(!try_flock(&open(&other)));
     flock(&there, FlockOperation::LockShared).unwrap();
     flock(&here, FlockOperation::NonBlockingLockShared).unwrap();
@@ -153,7 +153,7 @@ fn a_processes_locks_go_with_any_descriptor_and_an_open_files_with_the_last() {
 #[test]
 fn a_lock_can_be_taken_on_one_mount_as_soon_as_its_holder_has_closed_it() {
     let Some(dir) = on_mount("and a request for a lock on the same mount waits for that.") else { return };
-    // In a process of its own: the children of other tests would inherit the descriptor, and with it the lock.
+    // Use a separate process, because the children of other tests would inherit the descriptor and its lock.
     let rounds = "import fcntl\nfor _ in range(50):\n with open('lock', 'a') as f: fcntl.flock(f, fcntl.LOCK_EX | fcntl.LOCK_NB)";
     crate::expect(&Command::new("python3").args(["-c", rounds]).current_dir(dir.path()).output().unwrap(), true);
 }
@@ -185,7 +185,7 @@ fn a_program_that_waits_for_a_lock_can_be_killed_and_interrupted() {
     assert!(try_flock(&open(dir.path())));
 }
 
-/// A file that both mounts see and nobody has locked yet, as each of them opens it.
+/// Creates a file that has never been locked, and opens it on both mounts.
 fn fresh(dir: &Path, other: &Path, name: &str) -> (File, File) {
     std::fs::create_dir(other.join(name)).unwrap();
     (open(&dir.join(name)), open(&other.join(name)))
@@ -243,7 +243,7 @@ fn what_was_written_beside_the_descriptor_that_has_the_lock_is_there_for_the_nex
     assert_eq!(&read(&there), b"bytes");
 }
 
-/// Each adds one to a number, through a descriptor that stays open.
+/// Each mount increments a number through a descriptor that stays open.
 #[test]
 fn a_number_that_two_mounts_count_up_under_a_lock_loses_nothing() {
     let Some((dir, other)) = on_two_mounts(
@@ -309,7 +309,7 @@ fn a_lock_shows_how_far_another_mount_has_extended_a_different_file() {
     }
 }
 
-/// One mount locks many times in a row, so that it is left to it who gets a lock, and then the other does.
+/// One mount locks many times in a row, so that it gets the delegation for the locks, and then the other does the same.
 #[test]
 fn locks_of_many_files_on_two_mounts_are_those_of_a_table_of_bytes() {
     const BYTES: usize = 8;
@@ -353,7 +353,7 @@ fn processes_that_wait_for_each_other_are_told() {
     ) else {
         return;
     };
-    // Two processes are needed; this one holds the first byte, a script the second.
+    // A deadlock needs two processes. This one holds the first byte, and a script holds the second.
     let script = "import fcntl, sys\n\
         f = open('lock', 'r+')\n\
         fcntl.lockf(f, fcntl.LOCK_EX, 1, 1)\n\
@@ -372,7 +372,7 @@ fn processes_that_wait_for_each_other_are_told() {
             lock_process(&here, libc::F_UNLCK, 0, 0).unwrap();
             assert_eq!(child.wait().unwrap().code(), Some(0));
         }
-        // The other one was told, and went.
+        // The other process got `EDEADLK` and exited.
         Ok(_) => assert_eq!(child.wait().unwrap().code(), Some(libc::EDEADLK)),
         Err(other) => panic!("{other}"),
     }

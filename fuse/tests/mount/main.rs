@@ -1,8 +1,8 @@
-//! Proves `SEMANTICS.md` on a mount.
+//! Tests the guarantees of `SEMANTICS.md` on a mount.
 //!
-//! `DFS_TEST_MOUNT` names a mount to try them on, `DFS_TEST_MOUNT2` a second mount of the same cluster. A test
-//! fails if a mount that it needs is missing. Tests about permissions need root, and
-//! mounts made by root. Each test works in a directory of its own and leaves nothing behind.
+//! `DFS_TEST_MOUNT` names the mount to test, and `DFS_TEST_MOUNT2` a second mount of the same cluster. A test fails if
+//! a mount that it needs is missing. Tests of permissions must run as root, on mounts made by root. Each test works in
+//! its own directory and removes it afterwards.
 
 mod acls;
 mod birth_time;
@@ -32,7 +32,7 @@ use tempfile::TempDir;
 
 const SEMANTICS: &str = include_str!("../../SEMANTICS.md");
 
-/// The ids of nobody and nogroup: anybody who owns nothing would do.
+/// The IDs of `nobody` and `nogroup`. Any user who owns no files would work.
 const NOBODY: u32 = 65534;
 
 /// The directory in an environment variable. Fails unless it is on a FUSE mount: a bare mount point would pass most tests.
@@ -54,7 +54,7 @@ fn on_mount(quote: &str) -> Option<TempDir> {
     Some(tempfile::Builder::new().prefix("semantics-").tempdir_in(mount).expect("a directory on DFS_TEST_MOUNT"))
 }
 
-/// As `on_mount`, with the same directory as the second mount shows it.
+/// Like `on_mount`, but also returns the directory's path on the second mount.
 fn on_two_mounts(quote: &str) -> Option<(TempDir, PathBuf)> {
     let first = on_mount(quote)?;
     let mount = mount_named_by("DFS_TEST_MOUNT2");
@@ -64,7 +64,7 @@ fn on_two_mounts(quote: &str) -> Option<(TempDir, PathBuf)> {
     Some((first, second))
 }
 
-/// As `on_mount`, for tests that act as other users.
+/// Like `on_mount`, for tests that act as other users.
 fn on_mount_as_root(quote: &str) -> Option<TempDir> {
     let dir = on_mount(quote)?;
     if !rustix::process::geteuid().is_root() {
@@ -75,7 +75,7 @@ fn on_mount_as_root(quote: &str) -> Option<TempDir> {
     Some(dir)
 }
 
-/// Runs a shell script in `dir` as nobody, in the given supplementary groups.
+/// Runs a shell script in `dir` as the user `nobody`, with the given supplementary groups.
 fn as_nobody(dir: &Path, groups: &[u32], script: &str) -> Output {
     let groups: Vec<String> = groups.iter().map(u32::to_string).collect();
     let groups = if groups.is_empty() { "--clear-groups".to_owned() } else { format!("--groups={}", groups.join(",")) };
@@ -89,7 +89,7 @@ fn as_nobody(dir: &Path, groups: &[u32], script: &str) -> Output {
         .expect("setpriv of util-linux")
 }
 
-/// Says what a script has said if it did not end as expected.
+/// Fails with the script's output if its exit status is not the expected one.
 fn expect(output: &Output, success: bool) {
     assert_eq!(output.status.success(), success, "{output:?}");
 }

@@ -17,7 +17,7 @@ use crate::{expect_errno, noise, on_mount, on_two_mounts};
 const OWN_WRITES: &str = "Within one mount, a write is seen by every later read and `stat` through any descriptor";
 const LATE_PAGES: &str = "A page that the kernel writes back late never undoes a later write or truncation.";
 
-/// With every second page changed, each of those takes a request of its own.
+/// If every second page is dirty, each dirty page needs a separate request.
 const MANY_PAGES: usize = 33;
 
 fn open(path: &Path) -> File {

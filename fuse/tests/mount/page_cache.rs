@@ -60,7 +60,7 @@ fn concurrent_readers_hide_no_overwrite_and_no_extension() {
     let missed = [0, 8].map(|step| {
         let path = dir.path().join(step.to_string());
         let file = File::create(&path).unwrap();
-        // The promise excludes a preempted reader that has opened the file before it began to grow.
+        // The guarantee excludes a preempted reader that opened the file before it began to grow.
         file.write_all_at(b"11111111", 0).unwrap();
         if step > 0 {
             file.write_all_at(b"11111111", 8).unwrap();

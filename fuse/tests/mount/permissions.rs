@@ -1,4 +1,4 @@
-//! Who may do what, on one mount.
+//! Permission checks, on one mount.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -143,7 +143,8 @@ fn writing_and_giving_away_clear_set_id_bits() {
     let path = dir.path().join("program");
     File::create(&path).unwrap();
     set_mode(&path, 0o6777);
-    // `stat` asks for the mode alone, which the kernel may know: it is not told how the write has changed it.
+    // `stat` asks only for the mode, which the kernel may have cached. The reply to a write does not include the new
+    // mode.
     expect(&as_nobody(dir.path(), &[], "echo x >> program && test $(stat -c %a program) = 777"), true);
     assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o7777, 0o777);
 

@@ -1,4 +1,4 @@
-//! Directories that this mount has made and another looks at.
+//! Directories that one mount has created and another mount accesses.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
@@ -10,8 +10,7 @@ use crate::{names_in, noise, on_mount, on_two_mounts, set_mode};
 const WHOLE: &str = "Before another client sees anything in a delegated directory, all of it is committed, bytes of closed \
     files included.";
 
-/// A tree of `directories` with three files in each, one of them renamed, one removed and one changed after it was
-/// made.
+/// Creates a tree of `directories` with three files in each. It then renames one file, removes one and changes one.
 fn make_tree(at: &Path, directories: usize) {
     for number in 0..directories {
         let dir = at.join(format!("d{number}"));
@@ -48,7 +47,7 @@ fn the_first_look_of_another_mount_finds_everything() {
     make_tree(&top, 40);
     check_tree(&top, 40);
     check_tree(&there, 40);
-    // From here on it is a directory like any other, changed from both.
+    // From here on it is an ordinary directory, which both mounts change.
     fs::remove_dir_all(there.join("d1")).unwrap();
     assert!(!top.join("d1").exists());
     fs::write(there.join("d2/kept"), b"there").unwrap();
@@ -68,7 +67,7 @@ fn another_mount_that_looks_all_the_time_sees_each_change_and_never_half_of_one(
         fs::rename(top.join("sub/new"), top.join("sub/file")).unwrap();
         assert_eq!(names_in(&there.join("sub")), ["file"]);
         assert!(fs::read(there.join("sub/file")).unwrap() == noise(round, 500));
-        // By now the other mount has it, and this one asks.
+        // The delegation has been returned by now, so this mount must ask the leader.
         fs::rename(there.join("sub"), there.join("moved")).unwrap();
         assert_eq!(names_in(&top), ["moved"]);
         fs::write(top.join("moved/more"), b"more").unwrap();
@@ -160,7 +159,7 @@ fn a_mode_that_is_set_stays_though_bytes_are_appended_before_the_namenode_hears_
     };
     for number in 0..20 {
         let path = dir.path().join(format!("f{number}"));
-        // The namenode knows the file, and that it is open.
+        // After the sync, the namenode knows that the file exists and is open.
         let made = File::create(&path).unwrap();
         made.sync_all().unwrap();
         for mode in [0o600, 0o641, 0o755] {

@@ -1,4 +1,4 @@
-//! Holes, shared bytes, and files that are mostly nothing.
+//! Holes, shared extents and sparse files.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
@@ -25,7 +25,7 @@ fn read_write(path: &Path) -> File {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path).unwrap()
 }
 
-/// Copies all of the range, in as many calls as it takes. Answers how much there was.
+/// Copies the whole range, in as many calls as necessary. Returns the number of bytes copied.
 fn copy(from: &File, from_offset: u64, to: &File, to_offset: u64, len: u64) -> Result<u64, Errno> {
     let mut done = 0;
     while done < len {
@@ -38,7 +38,7 @@ fn copy(from: &File, from_offset: u64, to: &File, to_offset: u64, len: u64) -> R
     Ok(done)
 }
 
-/// Bytes of disk that `stat` shows.
+/// The disk usage in bytes, as `stat` reports it.
 fn used(file: &File) -> u64 {
     file.metadata().unwrap().blocks() * 512
 }
@@ -80,7 +80,7 @@ fn taken_ranges_read_as_zeros_and_give_their_space_back() {
         let mut model = noise(2, 1 << 20);
         fs::write(&path, &model).unwrap();
         let file = read_write(&path);
-        // Bytes in the kernel's pages, and some that have not left this machine.
+        // Put some bytes in the kernel's page cache, and write some that the mount has not uploaded yet.
         let mut page = vec![0; 300_000];
         file.read_exact_at(&mut page, 0).unwrap();
         file.write_all_at(&[7; 1000], 99_500).unwrap();
@@ -281,7 +281,7 @@ fn libc_o_direct() -> i32 {
     rustix::fs::OFlags::DIRECT.bits() as i32
 }
 
-/// Punches, copies and writes at random, in one file from several threads; each thread in a part of its own.
+/// Several threads punch holes, copy and write at random in one file, each in its own region.
 #[test]
 fn threads_that_share_a_file_do_not_disturb_each_other() {
     let Some(dir) = on_mount(PUNCHES) else { return };

@@ -1,4 +1,4 @@
-//! What one mount sees of what another does.
+//! The visibility of one mount's changes on another mount.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
@@ -48,7 +48,7 @@ fn attributes_through_open_descriptors_are_the_latest() {
     fs::create_dir(here("folder")).unwrap();
     let (file, folder) = (File::open(there("file")).unwrap(), File::open(there("folder")).unwrap());
     for round in 1..=40 {
-        // By name and by descriptor: the kernel has them all.
+        // Read the attributes by name and by descriptor, so that the kernel has cached all of them.
         assert_eq!(fs::metadata(there("file")).unwrap().mode() & 0o777, mode(&file));
         let before = folder.metadata().unwrap().mtime_nsec();
         set_mode(&here("file"), 0o400 | round);
@@ -57,7 +57,7 @@ fn attributes_through_open_descriptors_are_the_latest() {
         assert_ne!(folder.metadata().unwrap().mtime_nsec(), before, "round {round}");
     }
 
-    // What one mount is changing another sees already, and then so does this one.
+    // Once the other mount has seen a change in progress, the mount that makes the change must see it too.
     let (ours, theirs) = (File::open(here("file")).unwrap(), file);
     set_mode(&here("file"), 0);
     std::thread::scope(|scope| {
@@ -71,7 +71,8 @@ fn attributes_through_open_descriptors_are_the_latest() {
     assert_eq!((mode(&ours), mode(&theirs)), (0o777, 0o777));
 }
 
-/// A mount lends names of such directories to its kernel, and none for five seconds after one of them has changed.
+/// A mount lets its kernel cache the names of such directories, but stops for five seconds after one of them has
+/// changed.
 #[test]
 fn directories_that_are_looked_up_all_the_time_are_the_latest() {
     let rest = || std::thread::sleep(Duration::from_millis(5200));
@@ -82,7 +83,7 @@ fn directories_that_are_looked_up_all_the_time_are_the_latest() {
         fs::create_dir_all(here(&old).join("down")).unwrap();
         fs::write(here(&old).join("down/file"), b"").unwrap();
         let is_at = |way: PathBuf| way.join("down/file").exists();
-        // Also while it may still rest.
+        // The first rounds do not wait, so they also cover the time in which that caching is suspended.
         if round > 1 {
             rest();
         }
@@ -99,7 +100,7 @@ fn directories_that_are_looked_up_all_the_time_are_the_latest() {
         }
     }
 
-    // What one mount is changing another sees already, and then so does this one.
+    // Once the other mount has seen a change in progress, the mount that makes the change must see it too.
     for round in 0..20 {
         let (old, new) = (format!("{round}/a"), format!("{round}/b"));
         fs::create_dir_all(here(&old)).unwrap();
@@ -118,8 +119,9 @@ fn directories_that_are_looked_up_all_the_time_are_the_latest() {
     }
 }
 
-/// A mount lends them to its kernel while a program looks at all that it lists, and none for five seconds after one of
-/// them was moved. Not removed: of a file without a name the kernel is told in any case.
+/// A mount lets its kernel cache listed names while a program examines every entry that it lists, but stops for five
+/// seconds after one of them has moved. The test renames files, because the mount always notifies the kernel when a
+/// file loses its last name.
 #[test]
 fn names_that_were_just_listed_are_the_latest() {
     let rest = || std::thread::sleep(Duration::from_millis(5200));
@@ -147,7 +149,7 @@ fn names_that_were_just_listed_are_the_latest() {
         look(&other, 39 - name);
     }
 
-    // What one mount is changing another sees already, and then so does this one.
+    // Once the other mount has seen a change in progress, the mount that makes the change must see it too.
     for name in 4..24 {
         if name % 10 == 4 {
             rest();
@@ -177,20 +179,20 @@ fn closed_bytes_show_at_the_next_open() {
     }
 }
 
-/// Same size, so that only the version tells that the pages are old.
+/// The size stays the same, so only the version shows that the cached pages are stale.
 #[test]
 fn files_that_are_opened_one_after_the_other_are_the_latest() {
     let Some((dir, other)) = on_two_mounts(CLOSE_TO_OPEN) else { return };
     let (here, there) = (|name: u32| dir.path().join(name.to_string()), |name: u32| other.join(name.to_string()));
-    // Not beyond the end: the kernel would ask for the attributes first, which bring the latest whatever an open
-    // brought.
+    // Do not read beyond the end. The kernel would first fetch the current attributes, which would hide a stale result
+    // of the open.
     let read = |name: u32, len: usize| {
         let mut bytes = vec![0; len];
         File::open(there(name)).and_then(|file| file.read_exact_at(&mut bytes, 0)).map(|()| bytes)
     };
     (0..60).for_each(|name| fs::write(here(name), [name as u8]).unwrap());
     (0..60).for_each(|name| assert_eq!(fs::metadata(there(name)).unwrap().len(), 1));
-    // What comes next has been opened with what came before, and is changed just then.
+    // The mount opens the next files ahead, and the test changes them just before it reads them.
     for name in 0..30 {
         if name % 2 == 1 {
             fs::write(here(name), b"new").unwrap();
@@ -236,7 +238,7 @@ fn a_handle_that_stays_open_does_not_bring_old_pages_back() {
 
     fs::write(&here, noise(2, 500_000)).unwrap();
     assert!(fs::read(&there).unwrap() == noise(2, 500_000));
-    // Whatever the old handle shows must not be what a new one gets to see.
+    // Stale data that the old handle reads must not become visible through a new handle.
     let _ = old.read_at(&mut bytes, 200_000).unwrap();
     fs::write(&here, noise(3, 500_000)).unwrap();
     let _ = old.read_at(&mut bytes, 300_000).unwrap();
@@ -329,14 +331,14 @@ fn a_replaced_file_stays_for_those_who_have_it_open() {
     assert_eq!(fs::read(other.join("file")).unwrap(), b"new");
     still_works(&there);
     drop(there);
-    // The other one holds it still.
+    // The other handle still holds the file open.
     let mut bytes = vec![0; 300_000];
     here.read_exact_at(&mut bytes, 0).unwrap();
     here.write_all_at(b"written", 0).unwrap();
     here.sync_all().unwrap();
 }
 
-/// Opened and closed again and again while it is removed and made anew elsewhere.
+/// One mount repeatedly opens and closes a file while the other removes and recreates it.
 #[test]
 fn an_open_that_meets_a_removal_has_the_file_or_none() {
     let Some((dir, other)) = on_two_mounts(OPEN_ANYWHERE) else { return };
@@ -348,7 +350,7 @@ fn an_open_that_meets_a_removal_has_the_file_or_none() {
             while !end.load(ordering) {
                 let Ok(file) = File::open(other.join("file")) else { continue };
                 let mut byte = [0];
-                // Made and not written yet, or written; never stale.
+                // The file may still be empty, but the handle must never be stale.
                 file.read_at(&mut byte, 0).unwrap();
                 met += 1;
             }
@@ -400,7 +402,7 @@ fn a_symlink_that_is_replaced_again_and_again_elsewhere_always_leads_somewhere()
     });
 }
 
-/// Bytes that were there before, and bytes that are new.
+/// Checks both the existing bytes and newly written ones.
 fn still_works(file: &File) {
     let mut bytes = vec![0; 300_000];
     file.read_exact_at(&mut bytes, 0).unwrap();
@@ -427,7 +429,8 @@ fn under_a_lock_nothing_old_is_read_however_the_change_was_heard_of() {
         file.read_exact_at(&mut page, 0).unwrap();
         page[0]
     };
-    // More pieces than come with the answer to an open, and a part of the file that has to be asked for by itself.
+    // The file has more extents than the reply to an open carries, so the mount must request some of its ranges
+    // separately.
     let path = dir.path().join("table");
     let file = File::create_new(&path).unwrap();
     file.set_len(1 << 30).unwrap();
@@ -439,7 +442,7 @@ fn under_a_lock_nothing_old_is_read_however_the_change_was_heard_of() {
     let (ours, theirs) = (open(&path), open(&other.join("table")));
     locked(&ours, &|file| assert_eq!(first_page(file), 1));
     locked(&theirs, &|file| file.write_all_at(&[2; 4096], 0).unwrap());
-    // Without a lock, somewhere else: the answer tells of the change.
+    // Read another range without a lock. The reply reveals that the file has changed.
     ours.read_exact_at(&mut [0; 4096], 600 << 20).unwrap();
     locked(&ours, &|file| assert_eq!(first_page(file), 2));
 }
@@ -452,13 +455,13 @@ fn a_listing_goes_on_behind_names_that_were_removed_meanwhile() {
     for number in 0..COUNT {
         File::create_new(dir.path().join(format!("{number}"))).unwrap();
     }
-    // In the order in which they are listed, and by a mount that has to ask for them.
+    // Use the order of the listing, on a mount that has not cached the files.
     let order: Vec<_> = fs::read_dir(&other).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(order.len(), COUNT);
     let mut seen = Vec::new();
     for entry in fs::read_dir(&other).unwrap() {
         let entry = entry.unwrap();
-        // Whoever looks at what he lists gets the attributes with the names.
+        // A program that examines the entries it lists gets their attributes with the names.
         let _ = entry.metadata();
         seen.push(entry.file_name());
         if seen.len() == 100 {
@@ -484,7 +487,7 @@ fn a_listing_has_names_that_were_given_to_other_files_meanwhile() {
     let mut seen = Vec::new();
     for entry in fs::read_dir(&other).unwrap() {
         let entry = entry.unwrap();
-        // Whoever looks at what he lists gets the attributes with the names.
+        // A program that examines the entries it lists gets their attributes with the names.
         let _ = entry.metadata();
         seen.push(entry.file_name());
         if seen.len() == 100 {

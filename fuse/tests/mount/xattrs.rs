@@ -30,7 +30,7 @@ fn names(path: &Path) -> Vec<String> {
     split(&buffer[..len])
 }
 
-/// The names in a list as the kernel gives it: a NUL behind each.
+/// Splits the kernel's list of names, in which a NUL follows each name.
 fn split(list: &[u8]) -> Vec<String> {
     let names = list.split(|byte| *byte == 0).filter(|name| !name.is_empty());
     names.map(|name| String::from_utf8_lossy(name).into_owned()).collect()
@@ -69,7 +69,7 @@ fn an_attribute_is_what_it_was_set_to() {
     let file = File::open(&path).unwrap();
     fsetxattr(&file, "user.c", b"3", XattrFlags::empty()).unwrap();
     assert_eq!(fgetxattr(&file, "user.c", &mut [0; 9][..]), Ok(1));
-    // It stays with the file, whatever that is called.
+    // The attribute stays with the file after a rename.
     fs::rename(&path, dir.path().join("renamed")).unwrap();
     assert_eq!(get(&dir.path().join("renamed"), "user.c").unwrap(), b"3");
     fs::remove_file(dir.path().join("renamed")).unwrap();
@@ -220,7 +220,7 @@ fn a_capability_goes_when_the_file_changes() {
     File::options().append(true).open(&path).unwrap().write_all(b"x").unwrap();
     is_gone();
     grant();
-    // The first write, not the close.
+    // The first write removes the capability, before the file is closed.
     let mut file = File::options().write(true).open(&path).unwrap();
     file.write_all(b"x").unwrap();
     is_gone();

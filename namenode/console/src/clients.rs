@@ -1,4 +1,6 @@
 //! The users on the page of clients, and the event of a mount that was cut off.
+//!
+//! User names and the descriptions of mounts are shown only after a login.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

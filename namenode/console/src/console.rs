@@ -1,4 +1,7 @@
-//! Ties the source, the record and the logins together, and answers requests for pages.
+//! Answers requests for pages from the source, the record and the logins.
+//!
+//! A follower forwards each request to the leader, and builds the page itself only if that fails. Short-lived caches
+//! and a limit on concurrent pages bound the namenode's work, however many browsers ask.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,7 +64,7 @@ const INVENTORY_TTL: Duration = Duration::from_secs(1);
 const SEARCH_TTL: Duration = Duration::from_secs(2);
 /// How often the leader looks for full quotas, unless reading them takes more than a hundredth of that time.
 const QUOTAS_EVERY: Duration = Duration::from_secs(2);
-/// Pages that are built at the same time, however many browsers ask.
+/// The most pages that are built at the same time, however many browsers ask.
 const PARALLEL_PAGES: usize = 4;
 
 /// A value that all requests share for a moment.

@@ -1,4 +1,7 @@
-//! The log of events, found by comparing consecutive observations.
+//! The log of events, which are found by comparing consecutive observations.
+//!
+//! The log is ordered by time, and keeps only the newest events. An event that several namenodes have seen is merged
+//! into one entry.
 
 use std::collections::VecDeque;
 
@@ -9,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::source::{Datanode, Lead, Observation};
 
 const EVENTS_MAX: usize = 1000;
-/// Bytes of an event. It may quote a path or an error from a datanode.
+/// The longest text of an event, in bytes. It may quote a path or an error from a datanode.
 const TEXT_MAX: usize = 400;
 /// Two namenodes that log the same text within this time have seen the same event.
 const SAME_WITHIN_MS: u64 = 5000;
@@ -136,7 +139,7 @@ fn datanode(before: Option<&Datanode>, now: &Datanode) -> Vec<Change> {
         (Liveness::Live, Liveness::Suspect) => note(Level::Warn, "stopped sending heartbeats"),
         (Liveness::Live | Liveness::Suspect, Liveness::Leaving) => note(Level::Info, "shut down"),
         (Liveness::Live | Liveness::Suspect, Liveness::Dead) => note(Level::Error, "was declared dead"),
-        // The first heartbeat after this namenode's own start is no news.
+        // The first heartbeat after this namenode's own start is not an event.
         (Liveness::Suspect, Liveness::Live) if before.boot.is_none() => {}
         (Liveness::Suspect | Liveness::Dead | Liveness::Leaving, Liveness::Live) => note(Level::Ok, "is live again"),
         _ => {}

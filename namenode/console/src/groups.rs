@@ -1,4 +1,7 @@
 //! Joins the pages of several metadata groups.
+//!
+//! Only the overview and the lost files are joined. The groups share their datanodes, so the problems and the disks of
+//! those count once.
 
 use dfs_proto::WireError;
 use dfs_proto::msg::groups::GroupId;

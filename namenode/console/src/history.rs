@@ -1,4 +1,7 @@
 //! The last hour of throughput, operations and latency.
+//!
+//! Each sample comes from two observations of the leader in the same term. The history keeps at most one sample for
+//! each step.
 
 use std::collections::BTreeMap;
 

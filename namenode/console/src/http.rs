@@ -1,4 +1,7 @@
 //! The console's HTTP routes: embedded files, JSON pages and the login.
+//!
+//! Every route checks the `Host` header, to prevent DNS rebinding. Unless the console listens on a loopback address,
+//! every JSON page needs a login.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;

@@ -1,4 +1,6 @@
-//! Long-running work with its progress, rate and time left.
+//! Tracks long-running work, such as repair and compaction, with its progress, rate and time left.
+//!
+//! All of it is derived from successive observations, so the workers report nothing to the console.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -78,7 +80,7 @@ pub struct Jobs {
 }
 
 impl Jobs {
-    /// Takes in an observation, and returns an event for each job that has finished.
+    /// Processes an observation, and returns an event for each job that has finished.
     pub fn update(&mut self, seen: &Observation) -> Vec<Event> {
         let mut before = std::mem::take(self);
         self.term = seen.term;

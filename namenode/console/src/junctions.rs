@@ -1,4 +1,7 @@
-//! Turns the paths within a metadata group into those that users see, and back.
+//! Translates the paths within a metadata group into those that users see, and back.
+//!
+//! Another group knows only the paths below its junctions, so group 0 routes requests to it and rewrites the paths in
+//! its pages.
 
 use dfs_proto::Name;
 use dfs_proto::msg::junctions::JunctionId;

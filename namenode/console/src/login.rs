@@ -1,4 +1,7 @@
-//! One-time tokens and the sessions that they open. Both live in the memory of one namenode.
+//! One-time tokens and the sessions that they open.
+//!
+//! Both expire, and both live only in the memory of one namenode, which keeps their hashes and not the secrets
+//! themselves.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -8,7 +11,7 @@ use tokio::time::Instant;
 
 pub const TOKEN_LIFETIME: Duration = Duration::from_secs(300);
 const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
-/// Of tokens, and of sessions. One more ends the oldest.
+/// The most tokens, and the most sessions. A further one replaces the oldest.
 const SECRETS_MAX: usize = 256;
 
 struct Secret {

@@ -1,4 +1,6 @@
 //! The JSON of the overview and of the lists of nodes, clients and jobs.
+//!
+//! The descriptions of clients and the paths of quotas appear only for a viewer who has logged in.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! What a namenode remembers for the console. It is kept in memory, and the namenodes copy it from each other, so it
-//! lasts as long as one of them runs.
+//! The history, events and jobs that a namenode keeps for the console. They are in memory, and the namenodes copy the
+//! history and the events from each other, so those last as long as one namenode runs.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -1,4 +1,6 @@
-//! What the console needs from the namenode that runs it.
+//! The [`Source`] trait, through which the console reads from the namenode that runs it, and the types that it returns.
+//!
+//! The console only reads, so no method changes the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

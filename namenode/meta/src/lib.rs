@@ -1,9 +1,9 @@
-//! The part that decides: `apply(view, commands) -> outcomes + changes + events`, queries, placement,
-//! repair planning, checks.
+//! The metadata logic: `apply(view, commands) -> outcomes + changes + events`, queries, placement, repair planning and
+//! consistency checks.
 //!
-//! This crate does no IO, reads no clock, draws no random number and starts no task. Every namenode
-//! that applies the same commands to the same rows computes the same changes, byte for byte. The
-//! argument why the whole is consistent is told in `namenode/CONSISTENCY.md`.
+//! This crate does no I/O, reads no clock, uses no randomness and starts no task. Every namenode that applies the same
+//! commands to the same rows computes the same changes, byte for byte. `namenode/CONSISTENCY.md` explains why the
+//! system as a whole is consistent.
 
 // The planner's tests share `testing.rs`, which therefore names this crate.
 #[cfg(test)]

@@ -1,5 +1,7 @@
-//! A session's own copy of its private directories: the same rows, changed by the same operations, so that what it
-//! answers its programs is what the namenodes will come to when they are told.
+//! A session's local copy of its delegated directories.
+//!
+//! The copy has the same rows as the namenodes, and changes them with the same operations. The results that it gives
+//! its programs are therefore those that the namenodes reach when they apply the session's batch.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::ops::Range;
@@ -21,20 +23,21 @@ use crate::machine::{rules, xattrs};
 use crate::state::rows::{self, Config, Content, FIRST_COOKIE, InodeRow, Row, RulesRow, SessionRow, Totals};
 use crate::state::view::{Change, Fault, MemoryView, Table, View};
 
-/// Where the counters start that must not go below zero. They count what is elsewhere, too, and are not sent.
+/// The initial value of the totals, which must not go below zero. They also count inodes outside the copy, and are
+/// never sent.
 const MANY: u64 = 1 << 48;
 
-/// Whose certificate the session is under plays no part here.
+/// The session's certificate does not matter here.
 const HOLDER: NodeId = NodeId(0);
 
-/// Which of two places decides about a request.
+/// Whether the copy or the leader decides about a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Routed {
-    /// All that it touches is here.
+    /// The copy has everything that the request touches.
     Here,
-    /// Some of what it touches is here: the namenode decides, once it knows everything that was done.
+    /// The copy has some of it. The leader decides, once it has all queued changes.
     Both,
-    /// Nothing is.
+    /// The copy has none of it.
     There,
 }
 
@@ -60,7 +63,7 @@ pub struct LocalTree {
     /// The directory and cookie of an entry of each file, and of each directory that is not here. Only hints: `entry_of`
     /// checks them.
     hints: HashMap<InodeId, (InodeId, u64)>,
-    /// Numbers for what is made next. No range is empty.
+    /// The reserved inode numbers that are still unused. No range is empty.
     numbers: VecDeque<Range<u64>>,
 }
 
@@ -109,7 +112,7 @@ impl LocalTree {
         self.directories.is_empty() && self.linked.is_empty()
     }
 
-    /// Rows held, of all kinds, and other memory counted in rows.
+    /// The number of rows of all kinds, plus other memory counted in rows.
     pub fn len(&self) -> usize {
         self.view.len() + self.partial_rows
     }
@@ -119,18 +122,18 @@ impl LocalTree {
         self.numbers.iter().map(|range| range.end - range.start).sum()
     }
 
-    /// More numbers, reserved for this session: `count` of them, which is not 0.
+    /// Adds `count` inode numbers that were reserved for this session. `count` must not be 0.
     pub fn give_numbers(&mut self, first: InodeId, count: u32) {
         self.numbers.push_back(first.0..first.0 + u64::from(count));
     }
 
-    /// Takes in a directory that the session has just made as a private one, so that it is empty. `false` if not all
-    /// of it can be known here.
+    /// Adds an empty directory that the session has just created as a delegated one. Returns `false` if the copy cannot
+    /// know all its rows.
     pub fn adopt(&mut self, parent: InodeId, name: &Name, attr: &Attr) -> Result<bool, Fault> {
         if attr.kind != FileKind::Directory || attr.xattrs != XattrKinds::NONE {
             return Ok(false);
         }
-        // A walk upwards ends where this copy does.
+        // A walk towards the root ends at the top of the copy.
         let private = Some(self.session);
         let content = Content::Directory { parent: InodeId::ROOT, next_cookie: FIRST_COOKIE, private };
         self.put(InodeRow::key(attr.inode), &row_of(attr, content))?;
@@ -252,7 +255,7 @@ impl LocalTree {
         Ok(if routed == Routed::Here && !answered { Routed::Both } else { routed })
     }
 
-    /// Everything that is here of what is touched.
+    /// The touched inodes that the copy has.
     pub fn named(&self, touched: &Touched<'_>) -> Result<Vec<InodeId>, Fault> {
         let mut named = Vec::new();
         for inode in touched.inodes.iter().chain(touched.names.iter().map(|(parent, _)| parent)) {
@@ -300,8 +303,8 @@ impl LocalTree {
         Ok(self.view.get(Table::Inodes, InodeRow::key(inode).bytes())?.is_some())
     }
 
-    /// Carries out an operation that is routed here. A new inode gets the next of the reserved numbers, of which there
-    /// must be one. The reply brings no grants.
+    /// Performs an operation that is routed here. A new inode gets the next reserved number, and there must be one. The
+    /// reply has no grants.
     pub fn apply(&mut self, caller: &Caller, now: Timestamp, op: &Op) -> Result<Result<OpReply, WireError>, Fault> {
         let unopened;
         let op = match op {
@@ -380,7 +383,8 @@ impl LocalTree {
         Ok(answer)
     }
 
-    /// The namenode has changed a file's bytes, and this is what it is now. What only this copy knows of it is kept.
+    /// Updates a file with its attributes after the leader has changed its content. Keeps the changes that only this
+    /// copy knows.
     pub fn observe(&mut self, attr: &Attr) -> Result<(), Fault> {
         let Some(mut row) = rows::inode(&self.view, attr.inode)? else { return Ok(()) };
         let Content::File { size_bytes, mapped_bytes, replication } = &mut row.content else { return Ok(()) };
@@ -400,12 +404,12 @@ impl LocalTree {
         Ok(())
     }
 
-    /// What the name leads to in a directory that is here.
+    /// The inode that has this name in a directory of the copy.
     pub fn entry(&self, parent: InodeId, name: &Name) -> Result<Option<InodeId>, Fault> {
         Ok(rows::dentry(&self.view, parent, name)?.map(|entry| entry.inode))
     }
 
-    /// The private directories from this one downwards, itself first.
+    /// This directory and the delegated directories below it, itself first.
     pub fn below(&self, directory: InodeId) -> Result<Vec<InodeId>, Fault> {
         let mut found = vec![directory];
         let mut at = 0;
@@ -418,8 +422,8 @@ impl LocalTree {
         Ok(found)
     }
 
-    /// The directories in the order of their numbers, which is about that in which they were made; without the last one
-    /// and those in which it lies, where most likely there is more to come.
+    /// The directories in the order of their numbers, which is roughly that of their creation. It omits the newest one
+    /// and its ancestors, which will probably get more changes.
     pub fn out_of_use(&self) -> Result<Vec<InodeId>, Fault> {
         let (mut in_use, mut next) = (BTreeSet::new(), self.directories.last().copied());
         while let Some(directory) = next.filter(|inode| self.is_directory(*inode)) {
@@ -429,12 +433,13 @@ impl LocalTree {
         Ok(self.directories.difference(&in_use).copied().collect())
     }
 
-    /// Whatever has a name in the directory.
+    /// The inodes that have a name in the directory.
     pub fn children(&self, directory: InodeId) -> Result<Vec<InodeId>, Fault> {
         Ok(self.entries(directory)?.into_iter().map(|(inode, _)| inode).collect())
     }
 
-    /// The regular files in a directory; none if it has more than `max` names, which are not looked at.
+    /// The regular files in a directory. If it has more than `max` names, the result is empty and they are not
+    /// examined.
     pub fn files_in(&self, directory: InodeId, max: usize) -> Result<Vec<InodeId>, Fault> {
         let names = rows::list_dir(&self.view, directory, 0, max + 1)?;
         let files = names.iter().filter(|(_, entry)| entry.kind == FileKind::File).map(|(_, entry)| entry.inode);
@@ -452,7 +457,7 @@ impl LocalTree {
         }
     }
 
-    /// Knows nothing more of a file, or of a directory, its names and its files. Directories in it stay.
+    /// Drops a file from the copy, or a directory with its names and files. Its subdirectories stay.
     pub fn forget(&mut self, inode: InodeId) -> Result<(), Fault> {
         let mut gone = vec![inode];
         if self.directories.remove(&inode) {
@@ -479,7 +484,7 @@ impl LocalTree {
         Ok(())
     }
 
-    /// The name of a directory that is here is in `above`, which no longer is.
+    /// Makes a directory a top of the copy, because its parent `above` has left the copy.
     fn make_top(&mut self, directory: InodeId, above: InodeId, name: Name) -> Result<(), Fault> {
         let Some(mut row) = rows::inode(&self.view, directory)? else { return Ok(()) };
         if let Content::Directory { parent, .. } = &mut row.content {

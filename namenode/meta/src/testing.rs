@@ -1,5 +1,4 @@
-//! A cluster's state in a box, for tests: commands in, rows out, and after each one a recount of
-//! everything by `fsck`.
+//! An in-memory cluster state for tests. It applies commands, and checks all rows with `fsck` after each one.
 
 use std::cell::{Cell, RefCell};
 
@@ -22,25 +21,25 @@ use dfs_meta::state::view::{Fault, MemoryView, Table, View};
 /// The datanodes of every rig. New chunks go to the first three.
 pub const NODES: [NodeId; 4] = [NodeId(11), NodeId(12), NodeId(13), NodeId(14)];
 
-/// Number of the certificate of the rig's client.
+/// The ID of the certificate of the rig's client.
 pub const HOLDER: NodeId = NodeId(500);
 
 pub struct Rig {
     pub state: MemoryView,
     pub session: SessionId,
     pub caller: Caller,
-    /// Of the last batch.
+    /// The events of the last batch.
     pub events: Vec<Event>,
     /// Every command so far.
     pub log: Vec<Command>,
-    /// Moves on by a second with each command.
+    /// Advances by one second with each command.
     clock_secs: i64,
-    /// Counts up over all sessions: a session may leave out numbers.
+    /// The request counter. All sessions share it, because a session may skip numbers.
     number: u64,
 }
 
 impl Rig {
-    /// Nothing yet, not even genesis.
+    /// An empty state, before genesis.
     pub fn empty() -> Rig {
         Rig {
             state: MemoryView::new(),
@@ -53,7 +52,7 @@ impl Rig {
         }
     }
 
-    /// A cluster of `NODES` that wants three copies, with one session, acting for root.
+    /// A cluster of `NODES` with a replication of three, and one session that acts as root.
     pub fn new() -> Rig {
         Rig::under_rules(rules::NEWEST)
     }
@@ -320,7 +319,7 @@ impl Rig {
     }
 
     pub fn try_attr(&self, inode: InodeId) -> Result<Attr, WireError> {
-        // Asks the rows and not the query, which needs a session.
+        // Reads the rows directly, because a query needs a session.
         match dfs_meta::machine::tree::live_inode(&self.state, inode) {
             Ok(row) => Ok(row.attr(inode)),
             Err(dfs_meta::machine::tx::Failure::Refused(error)) => Err(error),
@@ -340,12 +339,12 @@ impl Rig {
     }
 
     pub fn extents(&self, inode: InodeId) -> Vec<Extent> {
-        // Behind the end as well, where none may be.
+        // Also scan beyond the file's end, where no extent may be.
         let file = rows::FileSpan { inode, size_bytes: u64::MAX - 1 };
         rows::extents_touching(&self.state, file, 0, u64::MAX).unwrap()
     }
 
-    /// Nothing in the state may contradict anything else, whatever was done.
+    /// Checks with `fsck` that the state is consistent.
     pub fn recount(&self) {
         let report = fsck::check(&self.state, InodeId::ROOT, dfs_meta::inspect::health::Known::ALL_WELL).unwrap();
         let broken: Vec<_> =
@@ -367,7 +366,7 @@ pub fn mkdir(parent: InodeId, text: &str) -> Op {
     Op::Make { parent, name: name(text), node, mode: 0o755, exclusive: true, open: None, replication: None }
 }
 
-/// The kind of error, or `None` if it went well.
+/// The kind of error, or `None` after a success.
 pub fn kind_of<T>(result: Result<T, WireError>) -> Option<ErrorKind> {
     result.err().map(|error| error.kind)
 }
@@ -386,12 +385,12 @@ fn attr(reply: OpReply) -> Result<Attr, WireError> {
     }
 }
 
-/// A state that notes how it is read.
+/// A view that records how it is read.
 pub struct Watched<'a> {
     state: &'a MemoryView,
-    /// Rows that were looked up or came by in a scan.
+    /// The number of rows that were looked up or scanned.
     pub rows: Cell<usize>,
-    /// Where scans were to end.
+    /// The end keys of the scans.
     pub ends: RefCell<Vec<Vec<u8>>>,
 }
 

@@ -17,13 +17,13 @@ use dfs_proto::{
     Timestamp,
 };
 
-/// Files that are there before anything is measured.
+/// The number of files that exist before the measurement.
 const FILES: u64 = 10_000;
 
-/// Commands that one entry of the log carries under load.
+/// The number of commands in one log entry under load.
 const BATCH: u64 = 64;
 
-/// Pages of a file that was written here and there, each of them an extent.
+/// The number of pages in a randomly written file. Each page is one extent.
 const PAGES: u32 = 10_000;
 const PAGE: u32 = 4096;
 
@@ -37,7 +37,7 @@ struct State {
 }
 
 impl State {
-    /// A cluster with a session and so many files in the root directory.
+    /// A cluster with a session and `count` files in the root directory.
     fn with_files(count: u64) -> State {
         let mut state = State { view: MemoryView::new(), session: SessionId(0) };
         let cluster = ClusterId([1; 16]);
@@ -104,7 +104,8 @@ fn name(number: u64) -> Name {
     Name::new(format!("file{number:08}")).unwrap()
 }
 
-/// The nth page of a chunk as a page of the file. The stride is a prime, so that `PAGES` in a row meet each once.
+/// Maps the nth page of a chunk to a page of the file. The stride is a prime, so `PAGES` consecutive pages cover each
+/// page of the file once.
 fn scattered(chunk: ChunkId, nth: u32) -> Extent {
     Extent { file_offset: u64::from(nth * 7919 % PAGES * PAGE), len: PAGE, chunk, chunk_offset: nth * PAGE }
 }
@@ -159,7 +160,7 @@ fn bench_placement(criterion: &mut Criterion) {
     });
 }
 
-/// A file's extents as the namenodes keep them, in rows.
+/// A file's extents as the namenodes store them, in rows.
 fn bench_extent_rows(criterion: &mut Criterion) {
     let (mut state, grant, chunk) = State::with_open_chunk();
     for first in (0..PAGES).step_by(100) {
@@ -171,7 +172,7 @@ fn bench_extent_rows(criterion: &mut Criterion) {
     });
 }
 
-/// The same as a client keeps them.
+/// A file's extents as a client stores them.
 fn bench_extent_set(criterion: &mut Criterion) {
     let here_and_there: Vec<_> = (0..PAGES).map(|nth| scattered(ChunkId(9), nth)).collect();
     let in_place = |extent: &Extent| Extent { file_offset: extent.chunk_offset.into(), ..*extent };

@@ -32,16 +32,16 @@ pub use backlog::Backlog;
 pub use index::Index;
 pub use source::{Form, Source, source};
 
-/// A compaction frees at least so many bytes for each replica: less is not worth a chunk and two log entries.
+/// A compaction must free at least this many bytes for each replica. Less is not worth a chunk and two log entries.
 const GAIN_BYTES_MIN: u64 = 1 << 20;
 
-/// What a chunk's file takes besides its bytes, at most.
+/// The most space that a chunk's file takes besides its data.
 const INDEX_BYTES: u64 = 2 << 20;
 
-/// Extents that a plan holds in memory: the most of one chunk, and some.
+/// The most extents that a plan holds in memory. It is somewhat more than one chunk can have.
 const EXTENTS_MAX: usize = if cfg!(test) { 40 } else { 128 << 10 };
 
-/// Pieces that a plan makes. Few in tests, so that they are too few.
+/// The most pieces in a plan. It is small in tests, so that they reach the limit.
 const PIECES_MAX: usize = if cfg!(test) { 12 } else { GATHER_PIECES_MAX };
 
 /// A source whose replicas are healthy.
@@ -55,7 +55,7 @@ pub struct Candidate {
     pub target: u8,
     /// How many replicas count.
     pub replicas: u8,
-    /// Fewer than there are to be and could be. Repair comes first, if there is room for it.
+    /// It has fewer replicas than it should and could have. Repair comes first, if there is space for it.
     pub short: bool,
 }
 
@@ -65,14 +65,14 @@ impl Candidate {
     }
 }
 
-/// What a new chunk is to be gathered from, for `Body::BeginCompaction`.
+/// The sources and pieces of a new chunk, for `Body::BeginCompaction`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GatherPlan {
     pub sources: Vec<(ChunkId, Epoch)>,
     pub pieces: Vec<Piece>,
-    /// Copies that the chunk is to have.
+    /// The new chunk's target number of replicas.
     pub target: u8,
-    /// Copies that it needs, so that nothing has fewer than before.
+    /// The replicas that it needs so that no data has fewer than before.
     pub needed: u8,
 }
 
@@ -95,9 +95,9 @@ pub struct Conditions<'a> {
     pub live_nodes: usize,
     /// The sources and targets of the compactions in progress.
     pub busy: &'a BTreeSet<ChunkId>,
-    /// How long a new chunk with so many replicas may be.
+    /// The maximum length of a new chunk with this many replicas.
     pub room: &'a dyn Fn(u8) -> u32,
-    /// Whether a candidate that has waited for so long may be used now.
+    /// Whether a candidate that has waited for this long may be used now.
     pub is_ripe: &'a dyn Fn(&Candidate, Purpose, Duration) -> bool,
 }
 
@@ -123,8 +123,8 @@ pub(crate) fn keep_deadest(candidates: &mut Vec<Candidate>, limit: usize) {
     }
 }
 
-/// Bytes that so many nodes have room for, each; of all nodes if there are fewer. At most a chunk. Where disks are
-/// nearly full a small chunk has to do: it makes room for the next one.
+/// The length of a new chunk that fits on `copies` datanodes, or on all of them if there are fewer. It is at most a
+/// full chunk. On nearly full disks a small chunk is enough, because it frees space for the next one.
 pub fn room(nodes: &[placement::NodeView], copies: u8) -> u32 {
     let takes = |node: &&placement::NodeView| node.liveness == Liveness::Live && node.writable;
     let mut free: Vec<u64> = nodes.iter().filter(takes).map(|node| node.free_bytes.min(node.roomiest_bytes)).collect();
@@ -133,8 +133,8 @@ pub fn room(nodes: &[placement::NodeView], copies: u8) -> u32 {
     least.saturating_sub(INDEX_BYTES).min(u64::from(CHUNK_MAX)) as u32
 }
 
-/// The nodes with the room that they leave free otherwise, and let compactions have. Half of it is counted on: nobody
-/// tells how much there is, and what is not data may have taken some.
+/// The datanodes with their free space increased by the reserve that compactions may use. Only half of the reserve is
+/// counted, because datanodes do not report it, and other files may have taken some.
 pub fn with_reserves(nodes: &[placement::NodeView]) -> Vec<placement::NodeView> {
     let with_reserve = |node: &placement::NodeView| {
         let lent = node.total_bytes / RESERVE_SHARE / 2;
@@ -144,13 +144,13 @@ pub fn with_reserves(nodes: &[placement::NodeView]) -> Vec<placement::NodeView> 
     nodes.iter().map(with_reserve).collect()
 }
 
-/// The candidates that go together into one new chunk: of those that are to have equally many copies, the ones with
-/// least alive first, as many as there is `room` for with so many copies. None if too little would be gained.
+/// Chooses the candidates for one new chunk. They all have the same target, and those with the smallest live share come
+/// first, for as long as they fit the `room` for that target. The result is empty if it would free too little.
 ///
-/// Where there are more than a chunk may have sources, the ones with few dead bytes are left out before that: however
-/// many small chunks are dead, the large ones have their turn.
+/// If there are more candidates than a chunk may have sources, those with the fewest dead bytes are dropped first, so
+/// that many small chunks cannot starve the large ones.
 pub fn choose(mut candidates: Vec<Candidate>, room: &dyn Fn(u8) -> u32) -> Vec<Candidate> {
-    // Alive in thousandths, so that the order is by share and not by size.
+    // The live share in thousandths, so that the order does not depend on the size.
     let share = |candidate: &Candidate| u64::from(candidate.live_bytes) * 1000 / u64::from(candidate.len.max(1));
     candidates.sort_by_key(|candidate| candidate.target);
     let groups = candidates.chunk_by(|a, b| a.target == b.target).map(|group| {
@@ -171,9 +171,9 @@ pub fn choose(mut candidates: Vec<Candidate>, room: &dyn Fn(u8) -> u32) -> Vec<C
     groups.max_by_key(gain).filter(|group| gain(group) >= GAIN_BYTES_MIN).unwrap_or_default()
 }
 
-/// What lives in the chosen chunks, in the order of files and offsets. Where that is too many pieces for one chunk the
-/// last of the sources are left out; of a single one the last pieces, whose turn comes with the next compaction. `None`
-/// if nothing lives by now.
+/// Plans to copy the live bytes of the chosen chunks, in the order of files and offsets. If that makes too many pieces,
+/// the last sources are left out. With a single source, its last pieces are left for the next compaction. Returns
+/// `None` if nothing is live any more.
 pub fn plan(view: &dyn View, chosen: &[Candidate]) -> Result<Option<GatherPlan>, Fault> {
     let mut chosen = chosen.to_vec();
     let (users, all) = loop {
@@ -184,7 +184,7 @@ pub fn plan(view: &dyn View, chosen: &[Candidate]) -> Result<Option<GatherPlan>,
         }
         chosen.truncate(chosen.len() / 2);
     };
-    // As many sources as have their extents in pieces, if each extent is one.
+    // Keep as many sources as fit, assuming one piece for each extent.
     let mut left = PIECES_MAX;
     let count = |chunk: ChunkId| users.iter().filter(|(_, extent)| extent.chunk == chunk).count();
     let fitting = chosen.iter().take_while(|candidate| match left.checked_sub(count(candidate.chunk)) {
@@ -208,7 +208,7 @@ pub fn plan(view: &dyn View, chosen: &[Candidate]) -> Result<Option<GatherPlan>,
     Ok(GatherPlan::of(&chosen, pieces))
 }
 
-/// Extents that a compaction is to relocate, told as `Body::Relocate` wants them; at most `limit`.
+/// At most `limit` extents that a compaction must still relocate, in the form that `Body::Relocate` takes.
 pub fn left(view: &dyn View, chunk: ChunkId, row: &CompactionRow, limit: usize) -> Result<Vec<(InodeId, u64)>, Fault> {
     let moves = Moves::of(chunk, row);
     let sources = row.sources.iter().map(|(source, _)| *source).collect();
@@ -216,8 +216,8 @@ pub fn left(view: &dyn View, chunk: ChunkId, row: &CompactionRow, limit: usize) 
     Ok(users.iter().map(|(inode, extent)| (*inode, extent.file_end())).collect())
 }
 
-/// The extents that name one of the chunks and are `wanted`, at most `limit`, by inode and offset; and whether these
-/// are all.
+/// At most `limit` extents that refer to one of the chunks and are `wanted`, by inode and offset. Also returns whether
+/// the list is complete.
 fn users_of(
     view: &dyn View,
     chunks: &BTreeSet<ChunkId>,
@@ -236,7 +236,7 @@ fn users_of(
     Ok((found, all))
 }
 
-/// Visits the extents that name one of the chunks until `visit` returns false. Returns whether it visited all.
+/// Visits the extents that refer to one of the chunks until `visit` returns false. Returns whether it visited all.
 ///
 /// It reads each file from its end, and only until it has seen all bytes that the file has in these chunks. For a log,
 /// that is the latest extents.
@@ -269,17 +269,17 @@ fn visit_users(
     Ok(true)
 }
 
-/// Pieces as they are collected: no byte of a source twice, although files may share it.
+/// Collects the pieces of a plan. Each byte of a source is included once, even if files share it.
 #[derive(Default)]
 struct Pieces {
     list: Vec<Piece>,
     bytes: u32,
-    /// By source and offset: where what is in `list` ends.
+    /// The end of each range in `list`, by source and offset.
     covered: BTreeMap<(u16, u32), u32>,
 }
 
 impl Pieces {
-    /// Adds what of the extent is not there yet. `false` if there is no room.
+    /// Adds the parts of the extent that are not included yet. Returns `false` if the plan is full.
     fn add(&mut self, source: u16, extent: &Extent) -> bool {
         let mut at = extent.chunk_offset;
         while at < extent.chunk_end() {

@@ -8,8 +8,8 @@ use dfs_meta::state::view::{Fault, View};
 use dfs_proto::msg::admin::{Drain, Duty};
 use dfs_proto::{ChunkId, NodeId, Timestamp};
 
-/// What a node has, by what was `counted` on it some time ago. That may be from before an order to empty it, so there is
-/// nothing left only if there is nothing now. Costs the same however much it is.
+/// What a datanode holds, based on an earlier count. That count may predate the order to empty it, so the result is
+/// zero only if the rows show no replica now. The cost does not depend on the number of replicas.
 pub fn held(view: &dyn View, node: NodeId, counted: Drain) -> Result<Drain, Fault> {
     Ok(match rows::node_chunks(view, node, 1)?.is_empty() {
         true => Drain::default(),
@@ -17,7 +17,8 @@ pub fn held(view: &dyn View, node: NodeId, counted: Drain) -> Result<Drain, Faul
     })
 }
 
-/// The changes that nobody has to ask for: a maintenance whose time is over, a node that has been emptied.
+/// The automatic transitions that are due: the end of a maintenance, and the completion of a datanode that is now
+/// empty.
 pub fn due(view: &dyn View, now: Timestamp) -> Result<Vec<Body>, Fault> {
     let mut due = Vec::new();
     for (node, before) in rows::duties(view)? {
@@ -34,13 +35,13 @@ pub fn due(view: &dyn View, now: Timestamp) -> Result<Vec<Body>, Fault> {
     Ok(due)
 }
 
-/// The nodes that are being emptied. A node that has been emptied has no open chunk either.
+/// The datanodes that are being emptied. One that is already empty has no open chunk either.
 pub fn leaving(duties: &BTreeMap<NodeId, Duty>) -> BTreeSet<NodeId> {
     let is_emptying = |duty: &Duty| matches!(duty, Duty::Decommissioning { .. } | Duty::Removing { .. });
     duties.iter().filter(|(_, duty)| is_emptying(duty)).map(|(node, _)| *node).collect()
 }
 
-/// Open chunks with a replica on one of these nodes, at most `limit`: their writers have to move.
+/// At most `limit` open chunks with a replica on one of these datanodes. Their writers have to move.
 pub fn open_on(
     view: &dyn View,
     wanted: &BTreeSet<NodeId>,
@@ -50,7 +51,7 @@ pub fn open_on(
     if wanted.is_empty() {
         return Ok(found);
     }
-    // Through the sessions: there are few open chunks, and a node may have a million sealed ones.
+    // Search through the sessions, because there are few open chunks, while a datanode may have a million sealed ones.
     for (session, _) in rows::sessions(view)? {
         for chunk in rows::session_chunks(view, session)? {
             let Some(row) = rows::chunk(view, chunk)? else { continue };

@@ -14,10 +14,10 @@ use dfs_proto::{ChunkId, ErrorKind, NodeId, Timestamp, WireError};
 use crate::erasure::Siblings;
 use crate::repair::NodeView;
 
-/// How long a maintenance may take: whoever needs longer decommissions the node.
+/// The longest maintenance. For a longer absence, the administrator decommissions the datanode.
 pub const MAINTENANCE_MAX_MS: u64 = 7 * 24 * 3600 * 1000;
 
-/// Files named in a plan.
+/// The most files that a plan names.
 const FILES_MAX: usize = 10;
 
 /// Chunks in which a plan looks for those files.
@@ -26,11 +26,11 @@ const LOST_CHUNKS_MAX: usize = 4096;
 /// Names that a plan searches for the paths of those files: some seconds of work. Other files are named by inode.
 const NAMES_MAX: usize = if cfg!(test) { 50 } else { 8 << 20 };
 
-/// What a change would mean, and whether it may be made. `nodes` are all registered ones with the duties they have,
-/// `bad` says which replicas are known to be damaged.
+/// What a change would mean, and whether it may be made. `nodes` are all registered datanodes with their current admin
+/// states, and `bad` says which replicas are known to be damaged.
 ///
 /// # Errors
-/// The refusal in words: no such node, a step that cannot be taken, data that would be lost.
+/// A refusal for an unknown datanode, an invalid transition, or data that would be lost.
 pub fn plan(
     view: &dyn View,
     node: NodeId,
@@ -57,7 +57,7 @@ pub fn plan(
             }
             Duty::Maintenance { until: later(now, for_ms) }
         }
-        // Asked for again: goes on as it is.
+        // A repeated request leaves the state unchanged.
         DutyChange::Decommission if matches!(before, Duty::Decommissioning { .. } | Duty::Decommissioned { .. }) => {
             before
         }
@@ -97,7 +97,7 @@ pub fn plan(
     }))
 }
 
-/// What hangs on one node.
+/// The data that depends on one datanode.
 #[derive(Default)]
 struct Weighed {
     chunks: u64,

@@ -1,4 +1,4 @@
-//! Chooses nodes for a new chunk.
+//! Chooses the datanodes for a new chunk.
 
 pub mod compare;
 
@@ -19,50 +19,50 @@ pub use compare::{Comparison, Trial, compare};
 pub struct NodeView {
     pub node: NodeId,
     pub liveness: Liveness,
-    /// On its healthy volumes.
+    /// The free space on its healthy volumes.
     pub free_bytes: u64,
     pub total_bytes: u64,
-    /// Of `free_bytes`, on the roomiest volume: a replica lies on one.
+    /// The free space on its emptiest volume. A replica must fit on one volume.
     pub roomiest_bytes: u64,
     /// It has a volume that takes writes.
     pub writable: bool,
-    /// Open chunks and copies under way there: any number that grows with its work.
+    /// A measure of its load: its open chunks and copies in flight.
     pub load: u32,
     pub place: Place,
 }
 
-/// What one chunk wants of its nodes.
+/// The requirements for one chunk's datanodes.
 #[derive(Clone, Copy, Debug)]
 pub struct Wanted<'a> {
-    /// Copies, each on a node of its own.
+    /// The number of replicas, each on a different datanode.
     pub copies: usize,
-    /// For which a node must have room.
+    /// The free space that each datanode needs.
     pub bytes: u64,
-    /// Taken only if there are no others, and the first of them last.
+    /// Datanodes that are used only if there are no others, beginning at the end of the list.
     pub avoid: &'a [NodeId],
-    /// Those on the writer's own machine.
+    /// The datanodes on the writer's machine.
     pub near: &'a [NodeId],
 }
 
 impl Wanted<'_> {
-    /// For a chunk that is to be written. All of it must fit: one that ends early for want of room costs a seal and a
-    /// switch.
+    /// The requirements for a chunk that a client will write. A full chunk must fit, because running out of space costs
+    /// a seal and a switch to a new chunk.
     pub fn chunk(copies: usize) -> Wanted<'static> {
         Wanted { copies, bytes: u64::from(CHUNK_MAX), avoid: &[], near: &[] }
     }
 }
 
-/// The nodes for one chunk. Fewer than wanted if there are not so many: whether that is enough is for the caller
-/// (`min_copies`) to say. The same arguments give the same nodes, in whatever order `nodes` comes.
+/// The datanodes for one chunk. If too few are eligible the result is shorter, and the caller checks it against
+/// `min_copies`. The same arguments give the same result, in whatever order `nodes` comes.
 ///
-/// One copy goes to the writer's own machine if a node there may have it: it need not cross the network, and whoever
-/// reads there what was written there finds it at hand. Not if its disks are so much fuller than others that balancing
-/// would take the chunk away again.
+/// One replica goes to the writer's machine if a datanode there is eligible. That replica need not cross the network,
+/// and later readers on the machine find it locally. This does not apply if the datanode is so much fuller than others
+/// that balancing would move the chunk away again.
 ///
-/// Each further copy goes where the fewest others are: to another rack, or at least to another machine.
+/// Each further replica goes where the fewest others are: to another rack, or at least to another machine.
 ///
-/// Where that leaves a choice it is drawn at random by weight rather than always the best: all writers that ask within
-/// one heartbeat see the same numbers, and the best node would get all their chunks.
+/// Any remaining choice is a weighted random draw. All writers within one heartbeat interval see the same numbers, so
+/// always taking the best datanode would send it all their chunks.
 pub fn choose(nodes: &[NodeView], wanted: &Wanted<'_>, seed: u64) -> Vec<NodeId> {
     let mut random = SplitMix(seed);
     choose_with(nodes, wanted, &mut |candidates| draw(candidates, &mut random))
@@ -85,7 +85,7 @@ pub(crate) fn score(chunk: ChunkId, node: NodeId, weight: u64) -> f64 {
     weight as f64 / -uniform.ln()
 }
 
-/// Chooses by any rule, and keeps what round-robin has to remember.
+/// Chooses by any rule, and keeps the state for round-robin.
 #[derive(Default)]
 pub struct Chooser {
     /// The round in which each datanode last received a replica.
@@ -164,7 +164,7 @@ fn least_crowded<'a>(nodes: &[&'a NodeView], beside: &[&NodeView]) -> Vec<&'a No
     nodes.iter().zip(&crowds).filter(|(_, crowd)| Some(*crowd) == least).map(|(node, _)| *node).collect()
 }
 
-/// Recounts a choice without choosing: says what is wrong with it.
+/// Checks a choice independently of the algorithm, and says what is wrong with it.
 pub fn check(nodes: &[NodeView], wanted: &Wanted<'_>, chosen: &[NodeId]) -> Result<(), String> {
     for (i, node) in chosen.iter().enumerate() {
         if chosen[..i].contains(node) {
@@ -207,7 +207,7 @@ pub fn check(nodes: &[NodeView], wanted: &Wanted<'_>, chosen: &[NodeId]) -> Resu
     Ok(())
 }
 
-/// Whether a node is to have a copy because the writer is on its machine.
+/// Whether a datanode should get a replica because the writer is on its machine.
 fn is_at_home(node: &NodeView, eligible: &[&NodeView], wanted: &Wanted<'_>) -> bool {
     let uneven = Share::from_points(Balance::default().points);
     wanted.near.contains(&node.node)
@@ -223,7 +223,7 @@ fn is_eligible(node: &NodeView, bytes: u64) -> bool {
     node.liveness == Liveness::Live && node.writable && node.free_bytes.min(node.roomiest_bytes) >= bytes
 }
 
-/// Draws one of `nodes`, of which there are some, each with a chance that grows with its free space and falls with its
+/// Draws one of `nodes`, which must not be empty. A datanode's chance grows with its free space and falls with its
 /// load.
 fn draw(nodes: &[&NodeView], random: &mut SplitMix) -> usize {
     let total: u128 = nodes.iter().map(|node| weight(node)).sum();
@@ -239,13 +239,14 @@ fn draw(nodes: &[&NodeView], random: &mut SplitMix) -> usize {
     winner.unwrap_or(nodes.len() - 1)
 }
 
-/// Room for chunks, divided by one more than the load, in 1/1024 chunks. At least 1.
+/// The free space divided by one more than the load, in units of 1/1024 chunk. It is at least 1.
 fn weight(node: &NodeView) -> u128 {
     let room = u128::from(node.free_bytes / u64::from(CHUNK_MAX)) * 1024;
     (room / (1 + u128::from(node.load))).max(1)
 }
 
-/// Steele, Lea and Flood's generator: a few lines, and the same numbers everywhere for ever.
+/// Steele, Lea and Flood's generator. It takes a few lines, and its output never depends on the platform or on a
+/// library version.
 struct SplitMix(u64);
 
 impl SplitMix {

@@ -1,8 +1,8 @@
-//! Judges what a datanode says it has against what the rows count.
+//! Compares the replicas that a datanode reports with those that the rows count.
 //!
-//! A report is always a little old: it may have been made before the last append, the last seal or the
-//! last finished copy. So a verdict that costs something is passed only where time cannot turn it
-//! round: a sealed replica never grows, a deleted chunk never comes back.
+//! A report is always slightly out of date: it may predate the last append, seal or completed copy. A destructive
+//! verdict therefore rests only on facts that cannot change later: a sealed replica never grows, and a deleted chunk
+//! never comes back.
 
 use dfs_meta::machine::ops::recover::EPOCHS_PASSED_OVER;
 use dfs_meta::state::rows::{self, ChunkRow, NodeDigestRow};
@@ -14,26 +14,28 @@ use dfs_proto::{ChunkId, Epoch, NodeId};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// As counted.
+    /// The replica matches the rows.
     Agrees,
-    /// Order: the chunk ends at `len`. The node answers `Bad` if it has fewer bytes.
+    /// Order a seal at `len`. The datanode answers `Bad` if it has fewer bytes.
     Seal { epoch: Epoch, len: u32 },
-    /// Order: delete it, if its epoch is still at most this.
+    /// Order the deletion of the replica, if its epoch is still at most this one.
     Delete { epoch: Epoch },
-    /// Has all bytes of a chunk with too few good replicas: propose `AddReplica` with the row's epoch and length.
+    /// The replica has all bytes of a chunk with too few good replicas. Propose `AddReplica` with the row's epoch and
+    /// length.
     Adopt,
-    /// Counted, sealed and too short: propose `DropReplica`, if good copies remain, and repair.
+    /// The replica is counted, sealed and too short. Propose `DropReplica` if good replicas remain, and repair the
+    /// chunk.
     Short,
-    /// Nothing may be concluded.
+    /// The report allows no conclusion.
     Ignore,
 }
 
-/// Judges one replica. `next_chunk` is the state's counter (`Totals::next_chunk`): a chunk below it
-/// without a row has been deleted, one above it is not known here yet. `good` says of a node whether
-/// its counted replica can be relied on now (node live, replica not reported bad).
+/// Judges one replica. `next_chunk` is `Totals::next_chunk`: a lower chunk without a row has been deleted, and a higher
+/// one is not known here yet. `good` says whether a datanode's counted replica is reliable now, which means that the
+/// datanode is live and the replica is not reported as bad.
 ///
-/// Copies that have just been completed (`Outcome::Copied`) must be proposed before the same node's
-/// report is judged, and chunks with a copy under way to `node` must not be judged at all.
+/// Copies that have just been completed (`Outcome::Copied`) must be proposed before the same datanode's report is
+/// judged. Chunks with a copy in flight to `node` must not be judged at all.
 pub fn judge(
     row: Option<&ChunkRow>,
     next_chunk: ChunkId,
@@ -58,7 +60,7 @@ pub fn judge_own(
     let Some(row) = row else {
         return match report.chunk < next_chunk {
             true => Verdict::Delete { epoch: report.epoch },
-            // From a later state than this one, or from another cluster.
+            // The chunk is from a later state than this one, or from another cluster.
             false => Verdict::Ignore,
         };
     };
@@ -71,9 +73,9 @@ pub fn judge_own(
     match (row.is_sealed(), row.replicas.contains(&node)) {
         (true, true) => judge_counted(row, report),
         (true, false) => judge_uncounted(row, report, good),
-        // How long an open replica is shows only at its seal.
+        // The length of an open replica is checked only when it is sealed.
         (false, true) => Verdict::Agrees,
-        // Its writer went on without it. Until the others are sealed it may be of use.
+        // Its writer has dropped it, but it may be needed until the other replicas are sealed.
         (false, false) => Verdict::Ignore,
     }
 }
@@ -83,7 +85,7 @@ fn judge_counted(row: &ChunkRow, report: &ReplicaReport) -> Verdict {
     match report.len.cmp(&row.len) {
         std::cmp::Ordering::Equal if sealed_alike => Verdict::Agrees,
         std::cmp::Ordering::Less if sealed_alike => Verdict::Short,
-        // An unsealed replica may have grown since the report: the order finds out.
+        // An unsealed replica may have grown since the report. The seal order will show that.
         _ => Verdict::Seal { epoch: row.epoch, len: row.len },
     }
 }
@@ -91,7 +93,8 @@ fn judge_counted(row: &ChunkRow, report: &ReplicaReport) -> Verdict {
 fn judge_uncounted(row: &ChunkRow, report: &ReplicaReport, good: &dyn Fn(NodeId) -> bool) -> Verdict {
     let good_copies = row.replicas.iter().filter(|replica| good(**replica)).count();
     let whole = report.sealed && report.epoch == row.epoch && report.len == row.len;
-    // A recovery or restore sealed the chunk, which the lost namenodes had sealed further on. A seal order trims it.
+    // A recovery or a restore sealed the chunk, which the lost namenodes had sealed at a greater length. A seal order
+    // trims it.
     let skipped = row.epoch.0.saturating_sub(report.epoch.0) >= EPOCHS_PASSED_OVER;
     let longer = report.sealed && skipped && report.len >= row.len;
     if (whole || longer) && good_copies < usize::from(row.target) {
@@ -103,10 +106,10 @@ fn judge_uncounted(row: &ChunkRow, report: &ReplicaReport, good: &dyn Fn(NodeId)
         return Verdict::Seal { epoch: row.epoch, len: row.len };
     }
     if good_copies == 0 {
-        // Stale or short, but perhaps all that is left to look into.
+        // The replica is stale or short, but it may be the only remaining data.
         return Verdict::Ignore;
     }
-    // Its own epoch: a whole copy that repair makes here later has a higher one and is not meant.
+    // Use the replica's own epoch, so that the order cannot delete a later copy from repair, which has a higher one.
     Verdict::Delete { epoch: report.epoch }
 }
 
@@ -136,9 +139,9 @@ pub fn suspects(
     Ok(if difference == 0 { others } else { report.to_vec() })
 }
 
-/// Sealed chunks of a shard that are counted on `node` and not in its whole report (`reported` sorted).
-/// Only for a node whose first scan is over; and a report made before the replica was sealed or
-/// repaired may lack it, so ask the node to `Verify` before anything is dropped.
+/// The sealed chunks of a shard that the rows count on `node` and that its complete report lacks. `reported` is sorted.
+/// Use it only for a datanode that has finished its first scan. A report may predate the replica's seal or repair, so
+/// order a `Verify` before dropping anything.
 pub fn missing(
     view: &dyn View,
     node: NodeId,

@@ -57,23 +57,23 @@ use dfs_proto::{ChunkId, Epoch, NodeId};
 
 use balance::Share;
 
-/// How much may be done at a time.
+/// The limits on concurrent work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Policy {
-    /// Copies that one node receives or serves at a time.
+    /// The most copies that one datanode receives or serves at a time.
     pub copies_in_per_node: u32,
     pub copies_out_per_node: u32,
-    /// The same, for chunks of which one copy is left.
+    /// The same limit for chunks with only one replica left.
     pub urgent_copies_in_per_node: u32,
     pub urgent_copies_out_per_node: u32,
-    /// What a node may receive and serve at a time, counting everything, for a copy that only moves a replica to be
-    /// made.
+    /// A move is planned only within this limit on all the copies that a datanode receives or serves.
     pub moves_per_node: u32,
-    /// Replicas are moved between nodes that are more unevenly full than this; `None`: never.
+    /// Replicas are moved between datanodes whose usage differs by more than this. `None` turns balancing off.
     pub uneven_above: Option<Share>,
-    /// Replicas dropped by one plan, and chunks cut: bounds the commands that one pass proposes.
+    /// The most replicas that one plan drops, and the most chunks that it truncates. This bounds the commands of one
+    /// pass.
     pub drops_per_pass: u32,
-    /// A node that left in order gets so long to come back before its data is copied again.
+    /// How long a datanode that was shut down may stay away before its data is copied.
     pub leaving_grace_ms: u64,
     /// The cluster's `Config::min_copies`.
     pub min_copies: u8,
@@ -108,14 +108,14 @@ impl Policy {
     }
 }
 
-/// What to do next. Leaves no choices.
+/// The actions of one pass, with every choice already made.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Plan {
     /// Most urgent first.
     pub copies: Vec<CopyPlan>,
     pub drops: Vec<DropPlan>,
     pub cuts: Vec<CutPlan>,
-    /// Chunks that would need a copy or a drop now and get none, each with the first reason.
+    /// The chunks that need a copy or a drop but get none in this pass, each with the first reason.
     pub waits: Vec<Wait>,
 }
 
@@ -125,7 +125,7 @@ pub struct CopyPlan {
     pub epoch: Epoch,
     pub len: u32,
     pub target: NodeId,
-    /// To try in this order. The first one's budget is charged.
+    /// The sources to try, in order. The copy counts against the budget of the first.
     pub sources: Vec<NodeId>,
     pub why: Risk,
     /// The target decodes the chunk from its stripe, and `sources` have other members.
@@ -139,13 +139,13 @@ pub struct DropPlan {
     pub node: NodeId,
 }
 
-/// The chunk is to end at `len`: the longest of its replicas, which are all short, has no more.
+/// Truncates a chunk to `len`, the length of its longest replica, because all of them are short.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CutPlan {
     pub chunk: ChunkId,
     pub epoch: Epoch,
     pub len: u32,
-    /// All that count, as they were judged.
+    /// All counted replicas, as the planner judged them.
     pub replicas: Vec<NodeId>,
 }
 
@@ -155,17 +155,17 @@ pub struct Wait {
     pub reason: Reason,
 }
 
-/// How near a chunk is to being lost, most urgent first.
+/// How close a chunk is to being lost, most urgent first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Risk {
     OneCopyLeft,
     BelowMinCopies,
     BelowTarget,
-    /// None: a node is fuller than another.
+    /// No risk: one datanode is fuller than another.
     Uneven,
-    /// None as long as nothing fails that its copies have in common.
+    /// No risk, unless a rack or a machine that its replicas share fails.
     Crowded,
-    /// None: a replica is not on its storage class, or not on a datanode that the placement hash selects.
+    /// No risk: a replica is not on its storage class, or not on a datanode that the placement hash selects.
     Misplaced,
 }
 
@@ -189,7 +189,7 @@ impl fmt::Display for Risk {
     }
 }
 
-/// Why a chunk waits. Its text is what `dfs status` shows, counted over the chunks.
+/// Why a chunk waits. `dfs status` shows each reason's text with its number of chunks.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Reason {
     NoLiveSource,
@@ -211,12 +211,12 @@ pub enum Reason {
     Silent(NodeId),
     CopyUnderWay,
     DropBudgetUsedUp,
-    /// A superfluous replica stays until this node has confirmed its own.
+    /// A surplus replica stays until this datanode has confirmed its own.
     Unconfirmed(NodeId),
-    /// All replicas that can be asked are short. This node may have the end.
+    /// All reachable replicas are short. This datanode may have the end.
     MayHaveEnd(NodeId),
     CutBudgetUsedUp,
-    /// A damaged replica stays until this node has read its own again.
+    /// A damaged replica stays until this datanode has verified its own.
     Unproven(NodeId),
 }
 
@@ -246,7 +246,7 @@ impl fmt::Display for Reason {
 }
 
 impl Plan {
-    /// Why chunks wait: a sentence and how many chunks, most first.
+    /// The reasons why chunks wait, each with its number of chunks, the most frequent first.
     pub fn wait_summary(&self) -> Vec<(String, u64)> {
         self.wait_summary_with(&[])
     }
@@ -258,7 +258,7 @@ impl Plan {
             *counted.entry(wait.reason).or_default() += 1;
         }
         let mut summary: Vec<_> = counted.into_iter().map(|(reason, chunks)| (reason.to_string(), chunks)).collect();
-        // Stable: equal numbers stay in the order of their reasons.
+        // The sort is stable, so equal counts stay in the order of their reasons.
         summary.sort_by_key(|(_, chunks)| std::cmp::Reverse(*chunks));
         summary
     }

@@ -1,4 +1,4 @@
-//! The workers' decisions that follow from which chunks must exist, which `machine::backup::retention` says.
+//! The workers' decisions that depend on which chunks must exist. `machine::backup::retention` defines that.
 
 pub mod dissolving;
 pub mod loss;

@@ -4,10 +4,11 @@ use dfs_proto::msg::admin::Liveness;
 
 use crate::repair::NodeView;
 
-/// A datanode has little room with less than a tenth free, or less than so many bytes where that is less.
+/// A datanode is short of space if it has less than a tenth free, and also less than this many bytes.
 const LITTLE_BYTES: u64 = 64 << 30;
 
-/// Whether things should leave the trash before their time, because few datanodes have room for all copies of a new chunk.
+/// Whether the trash should be purged early, because too few datanodes have ample space for all replicas of a new
+/// chunk.
 pub fn is_room_scarce(nodes: &[NodeView], copies: u8) -> bool {
     let serving = || nodes.iter().filter(|node| node.writable && node.liveness == Liveness::Live);
     let roomy = serving().filter(|node| node.free_bytes >= (node.total_bytes / 10).min(LITTLE_BYTES)).count();

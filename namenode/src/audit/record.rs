@@ -74,7 +74,7 @@ struct Line<'a> {
 }
 
 impl Record {
-    /// That a request on this connection has just succeeded.
+    /// A record for a request on this connection that has just succeeded.
     pub fn new(connection: &Connection, action: &'static str) -> Record {
         Record::of(connection.peer(), connection.peer_ip(), action)
     }

@@ -18,7 +18,7 @@ const MAGIC: &[u8; 8] = b"DFSBACK\n";
 const PLAIN_FORMAT: u32 = 1;
 const ENCRYPTED_FORMAT: u32 = 2;
 
-/// A page, and what its encryption adds.
+/// The size of a page plus its encryption overhead.
 const BLOCK_MAX: usize = CONTROL_FRAME_MAX + 4096;
 
 /// Why a backup cannot be read.
@@ -51,7 +51,7 @@ pub trait Cipher: Send + Sync {
     fn decrypt(&self, stored: &[u8]) -> io::Result<Vec<u8>>;
 }
 
-/// What an encrypted file says in plain text, besides its manifest.
+/// The unencrypted header of an encrypted file, apart from its manifest.
 #[derive(Clone, Serialize, Deserialize, Debug)]
 pub struct Label {
     /// The ID of the administrator's key that made the backup.
@@ -139,7 +139,8 @@ impl<R: Read> Reader<R> {
         let (format, state) = (u32::from_le_bytes([a, b, c, d]), u32::from_le_bytes([e, f, g, h]));
         let mut blocks = Blocks { input, hasher: blake3::Hasher::new(), offset: header.len() as u64 };
         blocks.hasher.update(&header);
-        // Every format keeps the framing of the first block, so damage to a version is not taken for a newer one.
+        // Every format keeps the framing of the first block, so a damaged version number is not mistaken for a newer
+        // one.
         let first = blocks.read()?;
         if format > ENCRYPTED_FORMAT || state > STATE_VERSION {
             return Err(BackupError::Newer { format, state });

@@ -81,7 +81,7 @@ impl KeyPolicy {
     }
 }
 
-/// Leaves only the restored nodes their keys. Group 0 decides, and the other groups copy its list.
+/// Keeps the saved keys of the restored nodes only. Group 0 decides, and the other groups copy its list.
 fn saved_keys(state: &StateStore, wanted: &Restore<'_>, homes: &Homes) -> anyhow::Result<NodeKeys> {
     let earlier = state.read(confirmed_keys)?.nodes;
     if !group_of(&state.read(dfs_meta::state::rows::totals)?).is_first() {

@@ -1,7 +1,7 @@
-//! The rows of a backup in one file that needs no name, so that they end with the process however that ends.
+//! The rows of a backup in one unnamed file, which disappears however the process ends.
 //!
-//! A backup has each table's rows in the order of their keys. The file holds them in blocks, and memory holds the first
-//! key of each block.
+//! A backup has each table's rows in key order. The file holds them in blocks, and memory holds the first key of each
+//! block.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -27,7 +27,7 @@ struct Index {
     last_key: Option<Vec<u8>>,
 }
 
-/// Keys and values in turn, each after its length in four bytes.
+/// Alternating keys and values, each preceded by its length in four bytes.
 struct Block {
     first_key: Vec<u8>,
     offset: u64,

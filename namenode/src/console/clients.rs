@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use crate::namenode::Namenode;
 use crate::server::rates;
 
-/// The console takes them every second, and its log holds no more.
+/// The console collects them every second, and its log holds no more than this.
 const CUT_OFFS_MAX: usize = 1000;
 
 /// The mounts whose sessions this namenode has ended, until the console has logged them.

@@ -8,7 +8,7 @@ use dfs_meta::inspect::tree_size::TreeSize;
 use dfs_meta::{Fault, View};
 use dfs_proto::InodeId;
 
-/// The work of one request.
+/// The time that one request may spend counting.
 const SLICE: Duration = Duration::from_millis(250);
 /// Work is followed by a pause this many times as long, so all browsers together use at most a fifth of a core.
 const PAUSE_FACTOR: u32 = 4;

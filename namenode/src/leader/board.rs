@@ -1,5 +1,5 @@
-//! What the repair worker remembers between two passes: copies on their way, replicas reported bad,
-//! deletions ordered, and the result of the last pass for `Status`.
+//! The repair worker's state between passes: copies in flight, replicas reported as bad, ordered deletions, and the
+//! result of the last pass for `Status`.
 
 mod pacing;
 mod view;
@@ -16,20 +16,21 @@ use dfs_proto::{ChunkId, Epoch, NodeId};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// A copy that its target does not list as under way after so long was lost on the way there.
+/// If the target does not list a copy as in progress after this long, the order was lost.
 const COPY_UNCONFIRMED: Duration = Duration::from_secs(8);
-/// A copy that takes longer than this is given up: 64 MiB at less than a megabyte per second.
+/// A copy that takes longer is abandoned. For 64 MiB, this is less than one megabyte per second.
 const COPY_DEADLINE: Duration = Duration::from_secs(120);
-/// After so long a deletion has been done or lost; either way its node may be a target again.
+/// After this long, a deletion is done or its order was lost. Either way, the datanode may be a copy target again.
 const DELETION_DEADLINE: Duration = Duration::from_secs(30);
-/// A node that was asked to read a replica is asked again after so long: the order may have been lost.
+/// The leader repeats an order to verify a replica after this long, because the order may have been lost.
 const ASK_AGAIN: Duration = Duration::from_secs(30);
-/// A replica that was read well is taken to be there for so long, whatever else its node has lost.
+/// A verified replica is assumed to exist for this long, even if its datanode has lost others.
 const READ_LATELY: Duration = Duration::from_secs(600);
-/// A node repeats which replicas it wants to be rid of; one it has not named for so long it wants to keep after all.
+/// A datanode keeps repeating which replicas it wants moved away. A request that it has not repeated for this long is
+/// withdrawn.
 const UNWANTED_REPEATED: Duration = Duration::from_secs(180);
-/// A chunk that could not be put together from damaged replicas is tried again after at most so long: a disk's reads may go
-/// better later, and a replica may come back that was away.
+/// The longest pause before repair tries again to assemble a chunk from damaged replicas. A disk may read better later,
+/// and an absent replica may return.
 const HOPELESS: Duration = Duration::from_secs(600);
 /// A target is avoided this long after a failed copy of a chunk, and twice as long after each further one, up to
 /// `HOPELESS`. The first pause is short because a move may have no other target, and a source may just be restarting.
@@ -57,10 +58,11 @@ impl Failed {
         elapsed < self.pause + HOPELESS
     }
 }
-/// Chunks that cannot be moved for so long will not be by waiting. For less, a node that has just come back takes none:
-/// what it was copying is not given up yet, or what it has is not confirmed.
+/// Balancing counts as stuck if it cannot move a chunk for this long. Shorter delays are normal: a datanode that has
+/// just returned takes no chunks until its earlier copies are abandoned and its replicas are confirmed.
 const STUCK: Duration = Duration::from_secs(15);
-/// Replicas remembered as bad. More than that is a node that has lost everything, and the digests say so too.
+/// The most bad replicas that are tracked. More means that a datanode has lost everything, which the digests show as
+/// well.
 const BAD_MAX: usize = 65_536;
 /// Completed copies that wait for their commit: as many as 4,096 datanodes can have in flight. Block reports find the rest.
 const COMMITTING_MAX: usize = 1 << 18;
@@ -83,17 +85,17 @@ struct Inner {
     /// Copies that were committed during the survey's current step. Its view of the rows may not show them yet.
     committed: BTreeSet<(ChunkId, NodeId)>,
     bad: BTreeMap<(ChunkId, NodeId), Bad>,
-    /// Replicas of chunks with a bad one that were read well since that came out.
+    /// For chunks with a bad replica, the replicas that were verified after the damage was found.
     proven: BTreeSet<(ChunkId, NodeId)>,
-    /// Replicas that were read well lately, and when.
+    /// Recently verified replicas, with the time.
     read: BTreeMap<(ChunkId, NodeId), Instant>,
-    /// Those that were asked to be read, and when.
+    /// Replicas whose verification was ordered, with the time.
     asked: BTreeMap<(ChunkId, NodeId), Instant>,
-    /// Good replicas that their nodes want to be rid of, and when they last said so.
+    /// Good replicas that their datanodes want moved away, with the time of the last request.
     unwanted: BTreeMap<(ChunkId, NodeId), Instant>,
-    /// When a copy last failed of a chunk of which only damaged replicas are left.
+    /// The failed copies of chunks that have only damaged replicas left.
     hopeless: BTreeMap<ChunkId, Failed>,
-    /// When a copy last failed to get to a node, and not for want of a good source.
+    /// The copies that failed although they had a good source, by chunk and target.
     failed: BTreeMap<(ChunkId, NodeId), Failed>,
     deletions: BTreeMap<(ChunkId, NodeId), Instant>,
     /// The health counts, and the last moment at which they were complete.
@@ -113,14 +115,14 @@ struct Inner {
     recent: view::Recent,
 }
 
-/// Moves of chunks from full nodes to empty ones.
+/// The state of balancing, which moves chunks from full datanodes to emptier ones.
 #[derive(Default)]
 struct Moves {
-    /// Where the search for chunks of a full node goes on.
+    /// For each full datanode, where the search for movable chunks continues.
     cursors: BTreeMap<NodeId, Cursor>,
-    /// Full nodes of which all chunks were looked at since a move was last ordered.
+    /// The full datanodes that were searched completely since the last move was ordered.
     searched: BTreeSet<NodeId>,
-    /// Since when, as of the last pass, all chunks of all full nodes were looked at and none could be moved.
+    /// Since when the passes have searched all full datanodes completely without finding a movable chunk.
     stuck_since: Option<Instant>,
     wanted: Balance,
     left_bytes: u64,
@@ -131,9 +133,10 @@ struct Moves {
 /// What is wrong with a replica.
 #[derive(Clone, Copy)]
 struct Bad {
-    /// As of this epoch of the chunk: when it is cut, its replicas may be good ones of what is left.
+    /// The epoch to which the report applies. After the chunk is truncated, the replica may be a good copy of what
+    /// remains.
     epoch: Epoch,
-    /// Nothing but that it has only so many bytes.
+    /// The replica's length, if its only fault is that it is too short.
     short: Option<u32>,
     /// Its datanode had a failed volume, so the replica may be intact on a disk that is only locked or unmounted.
     may_return: bool,
@@ -141,18 +144,18 @@ struct Bad {
 
 #[derive(Clone, Copy, Debug)]
 pub struct CopyInFlight {
-    /// `None`: ordered by the leader before.
+    /// `None` if the previous leader ordered the copy.
     pub source: Option<NodeId>,
     pub len: u32,
     pub since: Instant,
-    /// Nobody needs it: it is to take the place of a replica on a fuller node.
+    /// The copy is for balancing, not repair: it replaces a replica on a fuller datanode.
     pub moves: bool,
     /// It is decoded from several members of its stripe, so its duration says little about the copy rate.
     pub rebuilds: bool,
 }
 
 impl Inner {
-    /// The copies under way that `moves` a replica, or those that are needed.
+    /// The copies in flight for balancing if `moves` is true, and those for repair otherwise.
     fn copies(&self, moves: bool, now: Instant) -> Vec<CopyStatus> {
         let wanted = self.flights.iter().filter(|(_, copy)| copy.moves == moves);
         let status = |((chunk, target), copy): (&(ChunkId, NodeId), &CopyInFlight)| CopyStatus {
@@ -169,7 +172,7 @@ impl Inner {
             Some((counts, at)) => {
                 ChunkHealth { age_ms: now.saturating_duration_since(*at).as_millis() as u64, ..counts.health }
             }
-            // Nothing was counted yet: that must not look fresh.
+            // There are no counts yet, and the result must not look fresh.
             None => ChunkHealth { age_ms: u64::MAX, ..ChunkHealth::default() },
         }
     }
@@ -203,7 +206,7 @@ impl Inner {
 }
 
 impl Board {
-    /// Forgets everything: a new reign begins.
+    /// Clears the state for a new term.
     pub fn clear(&self) {
         *self.0.lock() = Inner::default();
     }
@@ -250,7 +253,8 @@ impl Board {
         self.0.lock().flights.remove(&(chunk, target));
     }
 
-    /// Whether a copy is under way, and none has failed lately. It may still assemble the chunk from damaged replicas.
+    /// Whether a copy is in flight, and none has failed recently. It may still assemble the chunk from damaged
+    /// replicas.
     pub fn is_first_attempt(&self, chunk: ChunkId) -> bool {
         let is_copying = !self.arriving(chunk).is_empty();
         let inner = self.0.lock();
@@ -264,7 +268,8 @@ impl Board {
         hopeless.insert(chunk, Failed::after(hopeless.get(&chunk), now));
     }
 
-    /// A copy failed although its sources were good: the target has no room, say, or cannot reach them.
+    /// Records a copy that failed although its sources were good, for example because the target is full or cannot
+    /// reach them.
     pub fn copy_failed(&self, chunk: ChunkId, target: NodeId, now: Instant) {
         let failed = &mut self.0.lock().failed;
         failed.insert((chunk, target), Failed::after(failed.get(&(chunk, target)), now));
@@ -315,17 +320,17 @@ impl Board {
         (bytes >= TIMED_BYTES_MIN).then(|| (bytes as f64 / took.as_secs_f64().max(0.001)) as u64)
     }
 
-    /// Chunks of which a copy is under way.
+    /// The chunks that have a copy in flight.
     pub fn chunks_in_flight(&self) -> BTreeSet<ChunkId> {
         self.0.lock().flights.keys().map(|(chunk, _)| *chunk).collect()
     }
 
-    /// Where the search for chunks of a full node goes on.
+    /// Where the search for movable chunks of a full datanode continues.
     pub fn search_from(&self, node: NodeId) -> Cursor {
         self.0.lock().moves.cursors.get(&node).copied().unwrap_or_default()
     }
 
-    /// Keeps how far the search came, of all nodes that are too full, and whether the plan moves anything that was
+    /// Records the progress of the search on the full datanodes. `moves` says whether the plan moves any chunk that was
     /// found.
     pub fn searched(&self, full: usize, found: &[Found], moves: bool, now: Instant) {
         let mut inner = self.0.lock();
@@ -341,7 +346,7 @@ impl Board {
         known.stuck_since = nothing_moves.then(|| known.stuck_since.unwrap_or(now));
     }
 
-    /// Keeps what an administrator wants, and how far that is.
+    /// Records the administrator's balancing settings, and the bytes that remain to be moved.
     pub fn balance(&self, wanted: Balance, left_bytes: u64) {
         let mut inner = self.0.lock();
         (inner.moves.wanted, inner.moves.left_bytes) = (wanted, left_bytes);
@@ -361,7 +366,7 @@ impl Board {
         }
     }
 
-    /// Takes over what a node says it is copying, and gives up copies that never reached it.
+    /// Adopts the copies that a datanode reports as in progress, and abandons those whose orders never reached it.
     pub fn copying(&self, target: NodeId, chunks: &[ChunkId], now: Instant) {
         let Inner { flights, arriving, committing, .. } = &mut *self.0.lock();
         let arriving = arriving.entry(target).or_default();
@@ -404,7 +409,8 @@ impl Board {
         self.0.lock().flights.contains_key(&(chunk, target))
     }
 
-    /// A node's replica was found missing or damaged, or short: whole, but with only so many bytes.
+    /// Records that a replica is missing, damaged or short. `short` is the length of a replica that is intact but too
+    /// short.
     pub fn found_bad(&self, chunk: ChunkId, node: NodeId, epoch: Epoch, short: Option<u32>) {
         self.0.lock().found_bad(chunk, node, Bad { epoch, short, may_return: false });
     }
@@ -419,7 +425,7 @@ impl Board {
         self.0.lock().bad.get(&(chunk, node)).is_some_and(|bad| bad.may_return)
     }
 
-    /// The chunk ends elsewhere from now on, and what was said of its replicas is said of something else.
+    /// The chunk was truncated, so earlier reports about its replicas no longer apply.
     pub fn cut(&self, chunk: ChunkId) {
         let mut inner = self.0.lock();
         inner.bad.retain(|(of, _), _| *of != chunk);
@@ -427,7 +433,7 @@ impl Board {
         inner.hopeless.remove(&chunk);
     }
 
-    /// A node has to empty a volume and has no room for the replica on another.
+    /// Records that a datanode must empty a volume and has no space for this replica on another one.
     pub fn unwanted(&self, chunk: ChunkId, node: NodeId, now: Instant) {
         let mut inner = self.0.lock();
         if inner.unwanted.len() < BAD_MAX || inner.unwanted.contains_key(&(chunk, node)) {
@@ -435,7 +441,7 @@ impl Board {
         }
     }
 
-    /// A node's replica was read and is whole, or another took its place.
+    /// Records that a replica was verified or replaced.
     pub fn found_good(&self, chunk: ChunkId, node: NodeId) {
         self.0.lock().found_good(chunk, node);
     }
@@ -457,7 +463,7 @@ impl Board {
         self.0.lock().read.contains_key(&(chunk, node))
     }
 
-    /// Marks the replicas on nodes of which one `doubts` that they have what the rows say, unless they were read lately.
+    /// Marks the replicas as unproven on the datanodes for which `doubts` is true, unless they were verified recently.
     pub fn doubt(&self, view: &mut ChunkView, doubts: &dyn Fn(NodeId) -> bool) {
         let inner = self.0.lock();
         let is_known = |node: &NodeId| view.unproven.contains(node) || inner.read.contains_key(&(view.chunk, *node));
@@ -465,7 +471,7 @@ impl Board {
         view.unproven.extend(unproven);
     }
 
-    /// Whether to ask a node to read its replica now. Not as long as it may be at it.
+    /// Whether to order a datanode to verify its replica now. False while an earlier order may still be running.
     pub fn may_ask(&self, chunk: ChunkId, node: NodeId, now: Instant) -> bool {
         let asked = &mut self.0.lock().asked;
         let waits = asked.get(&(chunk, node)).is_some_and(|at| now.saturating_duration_since(*at) < ASK_AGAIN);
@@ -488,7 +494,7 @@ impl Board {
         self.0.lock().bad.contains_key(&(chunk, node))
     }
 
-    /// The replicas that are bad or are to be elsewhere.
+    /// The replicas that are bad, or that their datanodes want moved away.
     pub fn troubles(&self) -> BTreeSet<Trouble> {
         let inner = self.0.lock();
         let bad = inner.bad.keys().map(|(chunk, node)| Trouble::Bad(*chunk, *node));
@@ -499,8 +505,8 @@ impl Board {
         self.0.lock().deletions.insert((chunk, node), now);
     }
 
-    /// The order may have waited for long, and is carried out soon. Most are for chunks that are gone, of which there may be
-    /// very many, and nothing hangs on those.
+    /// Restarts the deletion's deadline, because the order may have been queued for long and is about to run. The table
+    /// is bounded here: most such orders are for deleted chunks, which can be very many, and nothing depends on those.
     pub fn deletion_handed_out(&self, chunk: ChunkId, node: NodeId, now: Instant) {
         let deletions = &mut self.0.lock().deletions;
         if deletions.len() < BAD_MAX {
@@ -513,12 +519,12 @@ impl Board {
         self.0.lock().deletions.contains_key(&(chunk, node))
     }
 
-    /// The order has been carried out, or is not given after all.
+    /// The deletion is done, or its order was withdrawn.
     pub fn deletion_ended(&self, chunk: ChunkId, node: NodeId) {
         self.0.lock().deletions.remove(&(chunk, node));
     }
 
-    /// Gives up what takes too long, and copies to nodes that `gone` says are dead.
+    /// Abandons overdue work, and the copies to datanodes that are `gone`.
     pub fn sweep(&self, gone: &dyn Fn(NodeId) -> bool, now: Instant) {
         let inner = &mut *self.0.lock();
         // Without its flight, a block report could have a replica deleted that is about to count.
@@ -535,11 +541,11 @@ impl Board {
         inner.asked.retain(|_, at| now.saturating_duration_since(*at) < ASK_AGAIN);
     }
 
-    /// Fills in what the rows do not say of a chunk.
+    /// Adds the soft state of a chunk to its view.
     pub fn annotate(&self, view: &mut ChunkView) {
         let mut inner = self.0.lock();
         let of_chunk = (view.chunk, NodeId(0))..=(view.chunk, NodeId(u64::MAX));
-        // A cut that was applied although its proposer was not told so.
+        // A truncation may have been applied without its proposer learning of it.
         let stale = inner.bad.range(of_chunk.clone()).filter(|(_, bad)| bad.epoch < view.epoch);
         let stale: Vec<_> = stale.map(|(key, _)| *key).collect();
         for key in stale {
@@ -568,7 +574,7 @@ impl Board {
         view.busy = inner.deletions.range(of_chunk).map(|((_, node), _)| *node).collect();
     }
 
-    /// Keeps what a pass found. `counts` is `None` while the survey has none.
+    /// Records the result of a pass. `counts` is `None` while the survey has none.
     pub fn pass_done(&self, counts: Option<(Summary, Instant)>, waits: Vec<(String, u64)>, queued: u64) {
         let inner = &mut *self.0.lock();
         if counts.is_some() {
@@ -592,7 +598,7 @@ impl Board {
         }
     }
 
-    /// What a node has according to the last counts; `None` before the first ones.
+    /// What a datanode holds according to the last counts; `None` before the first ones.
     pub fn held(&self, node: NodeId) -> Option<Drain> {
         self.0.lock().counts.as_ref().map(|(counts, _)| counts.held.get(&node).copied().unwrap_or_default())
     }

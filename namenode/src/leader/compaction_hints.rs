@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use dfs_proto::{ChunkId, InodeId};
 use parking_lot::Mutex;
 
-/// Changed chunks that are remembered between two looks. Beyond that, a scan finds them.
+/// The most changed chunks that are kept between two runs of the worker. A scan finds any others.
 const CHUNKS_MAX: usize = 64 << 10;
-/// Reads that are remembered. Clients report the others again when they next read.
+/// The most reads that are kept. Clients report the others again when they next read.
 const READS_MAX: usize = 1024;
 
 #[derive(Default)]

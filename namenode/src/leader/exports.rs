@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use crate::store::state::StateStore;
 
-/// Backups that are written at one time. Each holds a thread, and keeps RocksDB from dropping old rows.
+/// The most backups that are written at one time. Each holds a thread, and keeps RocksDB from dropping old rows.
 const EXPORTS_MAX: usize = 4;
 
 /// An export that is not used for this long was abandoned. It covers the client's verification of a large file.
@@ -71,7 +71,7 @@ struct Export {
 pub struct Exports(Mutex<HashMap<String, Export>>);
 
 impl Exports {
-    /// Reserves the name before its pin is proposed, so that the pin is not taken for an abandoned one.
+    /// Reserves the name before its pin is proposed, so that the pin is not mistaken for an abandoned one.
     pub fn reserve(&self, name: &str) -> Result<(), WireError> {
         let mut exports = self.0.lock();
         if exports.len() >= EXPORTS_MAX && !exports.contains_key(name) {

@@ -1,5 +1,4 @@
-//! What nodes have said of the chunks that they are to gather. Soft state: a new leader asks again, and is told the
-//! same.
+//! The datanodes' answers to compaction orders. This is soft state: a new leader asks again, and gets the same answers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,11 +8,11 @@ use dfs_proto::{ChunkId, NodeId};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// A node that has not answered gets the order again after so long: it may have been lost. One that is at it takes no
-/// notice.
+/// The leader repeats an unanswered order after this long, because it may have been lost. A datanode that is working on
+/// it ignores the repetition.
 const ORDER_AGAIN: Duration = Duration::from_secs(20);
-/// A chunk that takes longer is given up: as long as a copy from slow sources, plus the 30 s during which a datanode
-/// may rest for its clients.
+/// A compaction that takes longer is abandoned. This allows for a copy from slow sources, plus the 30 s for which a
+/// datanode may pause in favour of its clients.
 const DEADLINE: Duration = Duration::from_secs(150);
 
 #[derive(Default)]
@@ -29,27 +28,27 @@ struct Inner {
 struct Gathering {
     since: Instant,
     ordered: BTreeMap<NodeId, Instant>,
-    /// By node: the hash of what it has gathered, or why it could not.
+    /// For each datanode, the hash of the chunk that it has written, or the reason why it failed.
     answers: BTreeMap<NodeId, Result<u64, String>>,
 }
 
-/// What is to be done about a chunk.
+/// The next step for a compaction's target chunk.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Next {
-    /// Order these nodes to gather it; nobody if all of them are at it.
+    /// Order these datanodes to write the chunk. The list is empty if all of them are working on it.
     Order(Vec<NodeId>),
-    /// All of them have it, and have the same.
+    /// All datanodes have written the chunk, with the same hash.
     Complete,
     GiveUp(String),
 }
 
 impl Gatherings {
-    /// Forgets everything: a new reign begins.
+    /// Clears the state for a new term.
     pub fn clear(&self) {
         *self.0.lock() = Inner::default();
     }
 
-    /// A node has answered. Of no interest if it was not asked in this reign.
+    /// Records a datanode's answer. Ignores it if the datanode was not asked in this term.
     pub fn answered(&self, chunk: ChunkId, node: NodeId, answer: Result<u64, String>) {
         if let Some(gathering) = self.0.lock().chunks.get_mut(&chunk)
             && gathering.ordered.contains_key(&node)
@@ -58,7 +57,7 @@ impl Gatherings {
         }
     }
 
-    /// How the chunk stands that `nodes` are to gather. Those that are to be ordered count as ordered from now on.
+    /// The next step for the chunk that `nodes` must write. The datanodes in the result count as ordered from now on.
     pub fn next(&self, chunk: ChunkId, nodes: &[NodeId], now: Instant) -> Next {
         let mut inner = self.0.lock();
         let gathering = inner.chunks.entry(chunk).or_insert_with(|| Gathering {
@@ -91,7 +90,8 @@ impl Gatherings {
         Next::Order(due)
     }
 
-    /// The compaction is over; `freed_bytes` is what its sources were longer than it, if they are gone, for each copy.
+    /// Ends a compaction. If it succeeded, `freed_bytes` is the length of the deleted sources minus that of the new
+    /// chunk, for one replica.
     pub fn ended(&self, chunk: ChunkId, freed_bytes: Option<u64>) {
         let mut inner = self.0.lock();
         inner.chunks.remove(&chunk);

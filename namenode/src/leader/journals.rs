@@ -1,5 +1,5 @@
-//! Journals of sessions that have ended: what their replicas have told, and when that is all that anybody was promised.
-//! Soft state: a new leader asks again, and is told the same.
+//! Collects the journals of ended sessions from their replicas, and decides when the answers include every acknowledged
+//! write. This is soft state: a new leader asks again, and gets the same answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use dfs_proto::{ChunkId, NodeId, Noted};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// A node that has not answered gets the order again after so long: it may have been lost.
+/// The leader repeats an unanswered order after this long, because it may have been lost.
 const ORDER_AGAIN: Duration = Duration::from_secs(3);
 /// A recovery that takes this long waits for a datanode or a disk; it normally takes one or two heartbeats.
 const OVERDUE: Duration = Duration::from_secs(10);
@@ -28,30 +28,30 @@ struct Left {
     steps: BTreeMap<u64, Vec<u8>>,
 }
 
-/// What a node has in its replica, which takes no more appends.
+/// The records in one datanode's replica, which accepts no more appends.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JournalAnswer {
     pub notes: Vec<Noted>,
-    /// There were no others.
+    /// The replica has no other records.
     pub whole: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Told {
-    /// Not enough yet: to be ordered are these nodes; nobody if it is not their time.
+    /// The answers are not enough yet. Send the order to these datanodes; the list is empty if none is due.
     Ask(Vec<NodeId>),
-    /// Every note on the strength of which an `fsync` may have returned, and possibly more; or, when no other node can
-    /// answer, the most that is left.
+    /// Every record that may have let an `fsync` return, and possibly more. If no other datanode can answer, the
+    /// longest sequence of records that is left.
     All(Vec<Noted>),
 }
 
 impl Journals {
-    /// Forgets everything: a new reign begins.
+    /// Clears the state for a new term.
     pub fn clear(&self) {
         self.0.lock().clear();
     }
 
-    /// A node has answered. Of no interest if it was not asked in this reign.
+    /// Records a datanode's answer. Ignores it if the datanode was not asked in this term.
     pub fn answered(&self, chunk: ChunkId, node: NodeId, answer: JournalAnswer) {
         if let Some(left) = self.0.lock().get_mut(&chunk)
             && left.ordered.contains_key(&node)
@@ -109,8 +109,8 @@ impl Journals {
         self.0.lock().get(&chunk)?.steps.get(&number).cloned()
     }
 
-    /// How the journal stands that is on `replicas`, `required` of which have synced whatever was promised. Of nodes
-    /// that are `gone` for good nothing will come any more.
+    /// The state of recovery for a journal on `replicas`, of which `required` have synced every acknowledged write.
+    /// Datanodes that are `gone` will never answer.
     pub fn told(
         &self,
         chunk: ChunkId,
@@ -123,7 +123,8 @@ impl Journals {
         let left = journals.entry(chunk).or_default();
         left.since.get_or_insert(now);
         let answers = || replicas.iter().filter_map(|node| left.answers.get(node));
-        // Then one of them is among those that have synced the last promise. All have the same notes, up to some point.
+        // With enough complete answers, one of them is from a replica that synced the last acknowledged write. All
+        // replicas have prefixes of the same records.
         let whole = answers().filter(|answer| answer.whole).count();
         let nobody_left = replicas.iter().all(|node| left.answers.contains_key(node) || gone(*node));
         if whole + required > replicas.len() || nobody_left {
@@ -145,7 +146,7 @@ impl Journals {
         since.is_some_and(|since| now.saturating_duration_since(since) >= OVERDUE)
     }
 
-    /// The journal is over.
+    /// Drops the state of a journal that has ended.
     pub fn ended(&self, chunk: ChunkId) {
         self.0.lock().remove(&chunk);
     }

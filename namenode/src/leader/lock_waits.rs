@@ -1,7 +1,7 @@
-//! Who waits for which lock, first come first served.
+//! The queues of clients that wait for advisory locks, in order of arrival.
 //!
-//! Soft and bounded. The locks themselves are rows; a client that waits asks again until it has its lock,
-//! so a new leader learns of it within seconds and nothing but the order of the queue is lost.
+//! The queues are bounded soft state; the locks themselves are rows. A waiting client repeats its request until it has
+//! the lock, so a new leader learns of it within seconds and only the order of the queue is lost.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-/// Waiting claims, in all and of one session: each is about 200 bytes and one parked request.
+/// The most waiting claims, in total and for one session. Each takes about 200 bytes and one parked request.
 const WAITS_MAX: usize = 16_384;
 const WAITS_PER_SESSION_MAX: usize = 4096;
 
@@ -29,8 +29,8 @@ const GRACE: Duration = Duration::from_secs(1);
 /// The limit prevents a deadlock, because the lock's holder may be waiting for the later program.
 const YIELD_MAX: Duration = Duration::from_secs(1);
 
-/// Owners that one search for a circle looks at. A longer chain is not seen as one, and ends by itself or
-/// when somebody is killed.
+/// The most owners that one deadlock search visits. A longer cycle is not detected, and lasts until a process gives up
+/// or is killed.
 const CHAIN_MAX: usize = 256;
 
 /// The different claims with which `Queue::wake` compares each waiter.
@@ -38,10 +38,10 @@ const COMPARED_MAX: usize = 8;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// Nothing is in the way.
+    /// Nothing blocks the claim.
     Go,
     Wait,
-    /// The owner waits for owners that wait for it. It has lost its place.
+    /// The owner waits for owners that wait for it. Its claim has left the queue.
     Deadlock,
 }
 
@@ -51,7 +51,7 @@ pub struct LockWaits(Mutex<Waits>);
 #[derive(Default)]
 struct Waits {
     queues: HashMap<InodeId, Queue>,
-    /// Where owners wait that can be part of a circle.
+    /// The inodes on which each owner waits, for the owners that can be part of a deadlock.
     owners: HashMap<Holder, Vec<InodeId>>,
     per_session: HashMap<SessionId, usize>,
     count: usize,
@@ -83,7 +83,7 @@ struct Waiter {
     holder: Holder,
     claim: LockClaim,
     detect_deadlock: bool,
-    /// When its place is given up.
+    /// When its place in the queue expires.
     until: Instant,
     since: Instant,
     /// It has waited for `YIELD_MAX`.
@@ -105,7 +105,7 @@ impl LockWaits {
         listed
     }
 
-    /// Takes a place in the queue of the inode, or keeps the one it has. What is returned says when to look
+    /// Joins the inode's queue, or keeps the claim's current place. The result is notified when the caller should check
     /// again.
     pub fn join(
         &self,
@@ -165,13 +165,13 @@ impl LockWaits {
         !waiters.range(..at).any(|earlier| waiters[at].repeats(earlier))
     }
 
-    /// Gives the place up, because the lock is had or no longer wanted.
+    /// Leaves the queue, because the lock was granted or is no longer wanted.
     pub fn leave(&self, inode: InodeId, holder: Holder, claim: &LockClaim) {
         self.0.lock().remove(inode, |waiter| waiter.is(holder, claim));
     }
 
-    /// Whether a claim that has joined has a chance now. One that closes a circle is out of it from here on: whoever
-    /// else is judged at the same moment goes on waiting.
+    /// Decides whether a queued claim can try for its lock now. A claim that completes a deadlock leaves the queue at
+    /// once, so the other claims in the cycle keep waiting even if they are judged at the same moment.
     pub fn judge(
         &self,
         inode: InodeId,
@@ -209,14 +209,14 @@ impl LockWaits {
         Ok(Verdict::Wait)
     }
 
-    /// A lock of the inode has gone.
+    /// Reports that a lock on the inode was released.
     pub fn released(&self, inode: InodeId) {
         if let Some(queue) = self.0.lock().queues.get(&inode) {
             queue.wake();
         }
     }
 
-    /// Another reign: whoever waits asks again.
+    /// Clears the queues for a new term. Waiting clients ask again.
     pub fn clear(&self) {
         let waits = std::mem::take(&mut *self.0.lock());
         waits.queues.values().flat_map(|queue| &queue.waiters).for_each(|waiter| waiter.changed.notify_waiters());
@@ -251,7 +251,7 @@ impl Waits {
         inodes.into_iter().for_each(|inode| self.prune(inode, now));
     }
 
-    /// Takes waiters out, and wakes them and those behind them.
+    /// Removes waiters, and wakes them and those behind them.
     fn remove(&mut self, inode: InodeId, gone: impl Fn(&Waiter) -> bool) {
         let Some(queue) = self.queues.get_mut(&inode) else { return };
         let before = queue.waiters.len();
@@ -289,7 +289,7 @@ impl Waits {
         }
     }
 
-    /// Whether those who are in the way wait, directly or over others, for `holder`.
+    /// Whether the blocking owners wait for `holder`, directly or through others.
     fn circle(
         &self,
         holder: Holder,
@@ -361,7 +361,7 @@ mod tests {
         assert_eq!(judge(&waits, A, 1, Shared, &[]), Verdict::Go);
         assert_eq!(judge(&waits, A, 2, Shared, &[]), Verdict::Go);
         assert_eq!(judge(&waits, A, 3, Exclusive, &[]), Verdict::Wait);
-        // It came after the writer, and asking again does not bring it forward.
+        // It came after the writer, and asking again does not move it forward.
         join(&waits, A, 4, Shared, now);
         assert_eq!(judge(&waits, A, 4, Shared, &[]), Verdict::Wait);
         for number in [1, 2] {
@@ -393,7 +393,7 @@ mod tests {
         assert_eq!(judge(&waits, A, 3, Exclusive, &locks), Verdict::Wait);
         join(&waits, A, 2, Exclusive, now);
         assert_eq!(judge(&waits, A, 2, Exclusive, &locks), Verdict::Deadlock);
-        // One of them is told.
+        // Only one of them gets the deadlock error.
         assert_eq!(judge(&waits, B, 1, Exclusive, &locks), Verdict::Wait);
         waits.leave(B, holder(1), &claim(1, Exclusive));
         join(&waits, A, 2, Exclusive, now);

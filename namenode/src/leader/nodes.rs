@@ -1,5 +1,5 @@
-//! The datanodes as their heartbeats show them. Kept on every namenode, so that whoever leads next
-//! knows at once who is alive.
+//! The state of the datanodes according to their heartbeats. Every namenode keeps it, so that a new leader knows at
+//! once which datanodes are live.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -18,10 +18,10 @@ use super::pace::{Finding, Laggards};
 use super::reachability::Paths;
 use super::space::NodeSpace;
 
-/// What the last heartbeat of a datanode said.
+/// The contents of a datanode's last heartbeat.
 #[derive(Clone, Debug)]
 pub struct Seen {
-    /// Drawn at the datanode's start.
+    /// A random number that the datanode chooses when it starts.
     pub boot: u64,
     pub volumes: Vec<VolumeStatus>,
     /// Per shard.
@@ -30,17 +30,18 @@ pub struct Seen {
     pub leaving: bool,
     pub copying: Vec<ChunkId>,
     pub open_chunks: u32,
-    /// Its clock minus ours, as it estimates it from our answers; before the first few of them, what its heartbeat
-    /// showed, which is early by the time that took to get here.
+    /// The datanode's clock minus this namenode's, as the datanode estimates it from the replies. Until it has had a
+    /// few replies, the value comes from the heartbeat's timestamp, and is too low by the transit time.
     pub skew_ms: i64,
     pub scrub: ScrubStatus,
     pub pace: Pace,
     pub place: Place,
     heard: Instant,
     gained_volume: Option<Instant>,
-    /// Since when it says that it leaves, or no longer says so.
+    /// When `leaving` last changed.
     leaving_since: Instant,
-    /// Chunks placed there since that heartbeat: it does not know of them yet, and the next placement must.
+    /// The chunks placed on the datanode since that heartbeat. The heartbeat does not count them, but the next
+    /// placement must.
     placed: u32,
 }
 
@@ -67,19 +68,18 @@ impl Seen {
     }
 }
 
-/// A machine that said that nobody listens at the node's address is believed for so long: machines limit how often they
-/// say it.
+/// How long a report that the datanode's port is closed stays valid. Machines limit the rate of such reports.
 const REFUSED_FOR: Duration = Duration::from_secs(3);
 
 /// How long the nodes' free space is reused for `statfs`. Collecting it then takes a fixed small share of one core.
 const STATFS_CACHED_PER_NODE: Duration = Duration::from_micros(100);
 const STATFS_CACHED_MAX: Duration = Duration::from_secs(1);
 
-/// After how much silence a node is thought of as what.
+/// The times of silence after which a datanode's liveness changes.
 #[derive(Clone, Copy, Debug)]
 pub struct Patience {
     pub suspect: Duration,
-    /// If its machine says that nobody listens at its address.
+    /// Applies if the datanode's machine reports that its port is closed.
     pub vanished: Duration,
     pub dead: Duration,
 }
@@ -91,11 +91,11 @@ pub struct Nodes {
 }
 
 struct Table {
-    /// As many as there are datanode certificates in use.
+    /// One entry for each datanode certificate in use.
     seen: HashMap<NodeId, Seen>,
-    /// A datanode that was never heard from counts as silent since then.
+    /// A datanode that has never sent a heartbeat counts as silent since this time.
     listening_since: Instant,
-    /// Nodes at whose address nobody listened when the machine said so last. Forgotten with the next heartbeat.
+    /// When each datanode's machine last reported its port as closed. The next heartbeat removes the entry.
     refused: HashMap<NodeId, Instant>,
     /// The name of each volume's file system, by its path. Forgotten when the datanode restarts.
     file_systems: HashMap<NodeId, HashMap<String, String>>,
@@ -145,8 +145,8 @@ impl Nodes {
         Nodes { patience, table, for_statfs: Mutex::default() }
     }
 
-    /// Takes in a heartbeat. `clock` is our time, for the skew. Returns whether the node has started
-    /// anew since the one before.
+    /// Records a heartbeat. `clock` is this namenode's time, for the skew. Returns whether the datanode has restarted
+    /// since its previous heartbeat.
     pub fn heard(&self, node: NodeId, heartbeat: &Heartbeat, now: Instant, clock: Timestamp) -> bool {
         let mut table = self.table.lock();
         let before = table.seen.get(&node);
@@ -248,7 +248,7 @@ impl Nodes {
         self.table.lock().seen.iter().filter(|(_, seen)| has_replicas(seen)).map(|(node, _)| *node).min()
     }
 
-    /// What a node that has read its disks has said last of one shard.
+    /// The last digest of one shard from a datanode that has finished scanning its disks.
     pub fn digest(&self, node: NodeId, shard: usize) -> Option<u64> {
         let table = self.table.lock();
         table.seen.get(&node).filter(|seen| seen.scanned).and_then(|seen| seen.digests.get(shard)).copied()
@@ -270,7 +270,7 @@ impl Nodes {
             && table.seen.get(&node).is_some_and(|seen| seen.boot != boot && !seen.leaving)
     }
 
-    /// Of `nodes`, those that are slow beside the others.
+    /// The datanodes among `nodes` that are slow compared with the others.
     pub fn slow(&self, nodes: &[NodeId], now: Instant) -> Vec<NodeId> {
         let table = self.table.lock();
         nodes.iter().copied().filter(|node| table.laggards.is_avoided(*node, now)).collect()
@@ -281,21 +281,21 @@ impl Nodes {
         self.table.lock().laggards.stays_slow(node, now)
     }
 
-    /// How long nothing was heard from a node.
+    /// How long a datanode has been silent.
     pub fn silent(&self, node: NodeId, now: Instant) -> Duration {
         self.table.lock().silent(node, now)
     }
 
-    /// Whether it matters if the process of a node is there: it has been silent almost long enough to be given up if
-    /// not, and said nothing of leaving.
+    /// Whether it is worth checking if a datanode's process still runs. That is so if the datanode has not announced
+    /// that it is leaving, and has been silent almost long enough to be declared dead if its port is closed.
     pub fn is_missed(&self, node: NodeId, now: Instant) -> bool {
         let table = self.table.lock();
         let left = table.seen.get(&node).is_some_and(|seen| seen.leaving);
         !left && table.silent(node, now) >= self.patience.vanished * 3 / 4
     }
 
-    /// The machine of a node, which was asked `at` a moment, has said that nobody listens at its address. If the node
-    /// was heard since then, it has come back meanwhile.
+    /// Records that a probe sent `at` that time found the datanode's port closed. A later heartbeat means that the
+    /// datanode has returned.
     pub fn refused(&self, node: NodeId, at: Instant) {
         let mut table = self.table.lock();
         if table.seen.get(&node).is_none_or(|seen| seen.heard < at) {
@@ -303,7 +303,7 @@ impl Nodes {
         }
     }
 
-    /// How alive a node is, and for how long it has been so.
+    /// A datanode's liveness, and how long it has had it.
     fn judge(&self, table: &Table, node: NodeId, now: Instant) -> (Liveness, Duration) {
         let seen = table.seen.get(&node);
         let silent = table.silent(node, now);
@@ -311,13 +311,13 @@ impl Nodes {
         let Patience { suspect, vanished, dead } = self.patience;
         let dead = if refused { vanished.min(dead) } else { dead };
         match seen {
-            // It said so, and being silent afterwards is what it said.
+            // A datanode that has announced that it is leaving is expected to be silent.
             Some(seen) if seen.leaving => (Liveness::Leaving, now.saturating_duration_since(seen.leaving_since)),
             _ if silent >= dead => (Liveness::Dead, silent - dead),
             Some(_) if silent < suspect && !refused => {
                 table.paths.liveness(node, now).unwrap_or((Liveness::Live, silent))
             }
-            // Also a node that was never heard from: it may be about to come.
+            // This includes a datanode that has never sent a heartbeat, because it may be starting.
             _ => (Liveness::Suspect, silent.saturating_sub(suspect)),
         }
     }
@@ -424,18 +424,16 @@ impl Nodes {
         nodes.iter().map(view).collect()
     }
 
-    /// Whether each of these nodes has had the time to say that it is there. Before that nothing can be
-    /// concluded from silence: after a start of the whole cluster the first datanode to be heard would
-    /// seem to be the last one alive.
+    /// Whether each of these datanodes has had time to send a heartbeat. Until then, silence means nothing: after a
+    /// restart of the whole cluster, the first datanode to report would seem to be the only live one.
     pub fn have_had_their_say(&self, nodes: &[NodeId], now: Instant) -> bool {
         let table = self.table.lock();
         now.saturating_duration_since(table.listening_since) >= self.patience.suspect
             || nodes.iter().all(|node| table.seen.contains_key(node))
     }
 
-    /// Whether it is known of each of these nodes if it is there: it was heard, or has been silent until it counts as
-    /// dead. A datanode whose connection has broken may take longer to come back to this namenode than until it is
-    /// suspected.
+    /// Whether each of these datanodes has sent a heartbeat, or has been silent long enough to count as dead. After a
+    /// broken connection, a datanode may need longer than the suspect timeout to reconnect to this namenode.
     pub fn are_known(&self, nodes: &[NodeId], now: Instant) -> bool {
         let table = self.table.lock();
         let are_heard = now.saturating_duration_since(table.listening_since) >= self.patience.dead
@@ -459,7 +457,7 @@ impl Nodes {
         }
     }
 
-    /// Adds the time in which this process stood still and could not hear anybody.
+    /// Discounts the time during which this process was paused and could not receive heartbeats.
     pub fn forgive(&self, pause: Duration) {
         let mut table = self.table.lock();
         table.listening_since += pause;
@@ -560,13 +558,13 @@ mod tests {
         assert_eq!(at(VANISHED * 3 / 4), Liveness::Suspect);
         assert_eq!(at(VANISHED), Liveness::Dead);
         assert_eq!(nodes.for_repair(&[NodeId(1)], &BTreeMap::new(), start + SUSPECT)[0].since_ms, 1000);
-        // Not said again: somebody may listen there meanwhile.
+        // The refusal was not repeated, so a process may be listening there now.
         assert_eq!(at(VANISHED + REFUSED_FOR), Liveness::Suspect);
 
         nodes.refused(NodeId(1), start + SUSPECT);
         nodes.heard(NodeId(1), &heartbeat(2, false), start + SUSPECT, clock);
         assert_eq!(at(SUSPECT), Liveness::Live);
-        // The answer to a question of before.
+        // The answer to an earlier probe.
         nodes.refused(NodeId(1), start + SUSPECT);
         assert_eq!(at(SUSPECT), Liveness::Live);
         assert_eq!(at(SUSPECT + VANISHED), Liveness::Live);

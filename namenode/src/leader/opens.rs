@@ -1,8 +1,7 @@
-//! Which session has which inode open, as far as this reign has heard of it.
+//! Tracks which sessions have which inodes open, as far as the leader has learned in this term.
 //!
-//! It decides who holds an inode that loses its last name. What a new leader does not know yet it does not
-//! guess: until every session of the reign before has announced what it has open, or has ended, such inodes
-//! are held for nobody in particular.
+//! This decides which sessions hold an inode that loses its last name. A new leader does not guess: until every session
+//! of the previous term has announced its open files or has ended, such inodes are kept without a known holder.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -20,7 +19,7 @@ const GRACE: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub struct Opens {
     known: Mutex<Known>,
-    /// A removal is over.
+    /// Notified when a removal ends.
     removed: Notify,
 }
 
@@ -32,44 +31,44 @@ struct Known {
     writable: HashMap<(InodeId, SessionId), u64>,
     /// The last of those numbers.
     registrations: u64,
-    /// Sessions of earlier reigns that have not said what they have open.
+    /// The sessions from earlier terms that have not announced their open files.
     unannounced: HashSet<SessionId>,
-    /// Inodes whose name is being removed: who has them open is already written down.
+    /// The inodes whose names are being removed. Their lists of holders are already fixed.
     removing: HashMap<InodeId, usize>,
-    /// Names that are being made or found, and opened in the same step.
+    /// The names that are being created or looked up, and opened in the same step.
     making: HashMap<(InodeId, Name), usize>,
     /// Replaced files, and when their grace period ends.
     grace: HashMap<InodeId, Instant>,
 }
 
-/// What goes into a command that may take a last name away.
+/// The holders to put into a command that may remove an inode's last name.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Knowledge {
     pub holders: Vec<SessionId>,
     pub undecided: bool,
 }
 
-/// While it lives, the inode is not opened: an open would come too late to be taken along.
+/// A guard that delays opens of the inode, because the removal could no longer include them.
 pub struct Removing {
     opens: Arc<Opens>,
     inode: Option<InodeId>,
 }
 
-/// A session lets go of an inode.
+/// A session's release of an unlinked inode.
 pub struct Leaving {
     pub inode: InodeId,
     pub session: SessionId,
     _guard: Removing,
 }
 
-/// While it lives, what the name leads to may be opened by a command under way.
+/// A guard for a command in progress that may open the inode with this name.
 pub struct Making {
     opens: Arc<Opens>,
     name: (InodeId, Name),
 }
 
 impl Opens {
-    /// Starts over with sessions that have not announced anything.
+    /// Resets the state for a new term, in which these sessions have not announced their open files yet.
     pub fn begin(&self, sessions: impl IntoIterator<Item = SessionId>) {
         let mut known = self.known.lock();
         known.by_inode.clear();
@@ -78,8 +77,8 @@ impl Opens {
         known.unannounced = sessions.into_iter().collect();
     }
 
-    /// Notes that a session opens an inode, after any removal of its name that is under way. To be called
-    /// before the rows are looked at that say whether it can be opened.
+    /// Records that a session opens an inode, after waiting for any removal of its name that is in progress. Call it
+    /// before reading the rows that decide whether the inode can be opened.
     pub async fn open(&self, session: SessionId, inode: InodeId) -> Result<(), WireError> {
         loop {
             let removed = self.removed.notified();
@@ -93,7 +92,7 @@ impl Opens {
         }
     }
 
-    /// As `open`, if nothing has to be waited for; whether it is noted.
+    /// As `open`, but does not wait. Returns whether the open was recorded.
     pub fn open_now(&self, session: SessionId, inode: InodeId) -> bool {
         let mut known = self.known.lock();
         !known.removing.contains_key(&inode) && known.note(session, inode).is_ok()
@@ -108,7 +107,7 @@ impl Opens {
         }
     }
 
-    /// A session says what it has open; with the last page it has said all.
+    /// Records one page of a session's open files. The `last` page completes its announcement.
     pub fn announced(&self, session: SessionId, inodes: &[InodeId], last: bool) -> Result<(), WireError> {
         let mut known = self.known.lock();
         for inode in inodes {
@@ -167,7 +166,7 @@ impl Opens {
         self.known.lock().unannounced.contains(&session)
     }
 
-    /// Whether everything that is open is known.
+    /// Whether all open files are known.
     pub fn is_complete(&self) -> bool {
         self.known.lock().unannounced.is_empty()
     }
@@ -220,7 +219,7 @@ impl Opens {
         inodes.retain(|inode| !known.grace.contains_key(inode));
     }
 
-    /// Who has the inode open that a name leads to, which is about to be removed.
+    /// The sessions that have an inode open whose name is about to be removed.
     pub fn remove(self: &Arc<Self>, name: (InodeId, Name), inode: Option<InodeId>) -> (Removing, Knowledge) {
         let mut known = self.known.lock();
         let undecided = !known.unannounced.is_empty() || known.making.contains_key(&name);
@@ -228,13 +227,13 @@ impl Opens {
         (Removing { opens: self.clone(), inode }, Knowledge { holders, undecided })
     }
 
-    /// Who has a nameless inode open; nobody else opens it while the guard lives.
+    /// The sessions that have an unlinked inode open. No other session can open it while the guard lives.
     pub fn settle(self: &Arc<Self>, inode: InodeId) -> (Removing, Vec<SessionId>) {
         let holders = self.known.lock().begin_removal(Some(inode));
         (Removing { opens: self.clone(), inode: Some(inode) }, holders)
     }
 
-    /// Of sessions that hold nameless inodes, those that do not have them open and are to let go; nobody opens those
+    /// The holders of unlinked inodes that no longer have them open, and must release them. No session can open those
     /// inodes while the guards live.
     pub fn leaving(self: &Arc<Self>, held: &[(InodeId, SessionId)]) -> Vec<Leaving> {
         let mut known = self.known.lock();
@@ -296,7 +295,7 @@ impl Known {
     }
 }
 
-/// Takes one off a counter, and the counter away with the last.
+/// Decrements a counter, and removes it at zero.
 fn uncount<K: std::hash::Hash + Eq>(counts: &mut HashMap<K, usize>, key: &K) {
     if let Some(count) = counts.get_mut(key) {
         *count -= 1;
@@ -406,7 +405,7 @@ mod tests {
         let opens = Arc::<Opens>::default();
         let mut context = Context::from_waker(Waker::noop());
         opens.announced(B, &[FILE], false).unwrap();
-        // A waits for the removal of the name; it must not have the file between that and letting go of it.
+        // A waits for the removal of the name. It must not get the file between that removal and its release.
         let (removing, _) = opens.remove(name(), Some(FILE));
         let mut open = pin!(opens.open(A, FILE));
         assert!(open.as_mut().poll(&mut context).is_pending());

@@ -1,7 +1,7 @@
 //! Orders that wait for their datanode's next heartbeat.
 //!
-//! They are given once. A reply that is lost takes its orders with it; what they were for then still
-//! shows in the digests, or as a copy that never ends, and is ordered again.
+//! Each order is sent once, and is lost if the reply is lost. The need for it then still shows in the digests, or as a
+//! copy that never ends, and the leader orders it again.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -13,14 +13,14 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-/// Orders that wait for one node: some minutes' worth at the rate they are fetched. What does not fit
-/// is found again by comparing digests.
+/// The most orders queued for one datanode: a few minutes' worth at the rate at which it fetches them. The comparison
+/// of digests finds the dropped ones again.
 const QUEUE: usize = 16_384;
 
 #[derive(Default)]
 pub struct Orders {
     queues: Mutex<HashMap<NodeId, Queue>>,
-    /// Nobody is to wait for orders any more.
+    /// Cancelled to end all waits for orders.
     stopped: CancellationToken,
 }
 
@@ -31,7 +31,8 @@ struct Queue {
     /// Where in `waiting` the order of one kind for one chunk is.
     places: HashMap<(Kind, ChunkId), u64>,
     next: u64,
-    /// Whether one has come since the last were taken for which the node should send a heartbeat, and who is told.
+    /// Whether an urgent order has arrived since the datanode last fetched its orders. `pressed` wakes the task that
+    /// waits for one.
     pressing: bool,
     pressed: Arc<Notify>,
 }
@@ -51,8 +52,8 @@ enum Kind {
 }
 
 impl Orders {
-    /// Queues an order; one of the same kind for the same chunk is replaced unless it has a higher
-    /// epoch. Returns whether there was room.
+    /// Queues an order. It replaces a queued order of the same kind for the same chunk, unless that has a higher epoch.
+    /// Returns false if the queue is full.
     pub fn push(&self, node: NodeId, order: Order) -> bool {
         let mut queues = self.queues.lock();
         let queue = queues.entry(node).or_default();
@@ -78,7 +79,7 @@ impl Orders {
         true
     }
 
-    /// Waits until there is an order for a node that should not wait for its next heartbeat.
+    /// Waits until the datanode has an urgent order, which should not wait for its next heartbeat.
     pub async fn pressing(&self, node: NodeId) {
         let pressed = self.queues.lock().entry(node).or_default().pressed.clone();
         loop {
@@ -93,7 +94,7 @@ impl Orders {
         }
     }
 
-    /// Ends all waiting for orders, for good.
+    /// Ends all current and future waits for orders.
     pub fn stop(&self) {
         self.stopped.cancel();
     }
@@ -121,12 +122,12 @@ impl Orders {
         self.queues.lock().get(&node).is_some_and(|queue| queue.waiting.len() > ORDERS_MAX)
     }
 
-    /// Whether a node is yet to be told to delete its replica.
+    /// Whether an order to delete this replica is queued.
     pub fn will_delete(&self, node: NodeId, chunk: ChunkId) -> bool {
         self.queues.lock().get(&node).is_some_and(|queue| queue.places.contains_key(&(Kind::Delete, chunk)))
     }
 
-    /// Forgets everything: another namenode gives the orders now.
+    /// Drops all orders, because the leader has changed.
     pub fn clear(&self) {
         for queue in self.queues.lock().values_mut() {
             let pressed = queue.pressed.clone();
@@ -136,7 +137,7 @@ impl Orders {
 }
 
 impl Kind {
-    /// Whether somebody waits for what is ordered, or a disk has nothing to do until then.
+    /// Whether the order is urgent: something waits for its result, or a disk is idle until it arrives.
     fn is_pressing(self) -> bool {
         match self {
             Kind::Copy
@@ -164,7 +165,7 @@ fn key(order: &Order) -> (Kind, ChunkId, Epoch) {
         Order::Encode { chunk, epoch, .. } => (Kind::Gather, *chunk, *epoch),
         Order::CheckStripe { id, .. } => (Kind::CheckStripe, *id, Epoch::FIRST),
         Order::Rebuild { chunk, epoch, .. } => (Kind::Copy, *chunk, *epoch),
-        // Of the whole node, and the latest wish counts.
+        // A scrub covers the whole datanode, and the latest request wins.
         Order::Scrub { wish } => (Kind::Scrub, ChunkId(0), Epoch(*wish)),
     }
 }
@@ -202,11 +203,11 @@ mod tests {
         assert_eq!(pressing.as_mut().now_or_never(), None);
         orders.push(node, Order::EndAppends { chunk: ChunkId(7), epoch: Epoch(1) });
         assert_eq!(pressing.now_or_never(), Some(()));
-        // It has come for them, and nothing new is there.
+        // The datanode has fetched its orders, and there are no new ones.
         orders.take(node, 10);
         let mut pressing = Box::pin(orders.pressing(node));
         assert_eq!(pressing.as_mut().now_or_never(), None);
-        // Who waits across a change of leaders is not forgotten; and nobody waits for a node that stops.
+        // A wait survives a change of leader, but ends when the namenode stops.
         orders.clear();
         assert_eq!(pressing.as_mut().now_or_never(), None);
         orders.stop();

@@ -1,8 +1,9 @@
-//! Which datanodes are slower than their like. Soft state, from the heartbeats.
+//! Detects datanodes whose sync latency is much higher than that of the others. This is soft state, built from the
+//! heartbeats.
 //!
-//! A disk that is about to fail, or a machine that somebody else keeps busy, often does not fail: every sync on it
-//! takes a hundred times longer, and with it every chain and every `fsync` that it is part of. What is slow depends on
-//! the hardware, so a node is compared with the others at the same time: where all are slow nobody is.
+//! A failing disk or an overloaded machine often reports no error. Instead, every sync takes a hundred times longer,
+//! and so does every write chain and every `fsync` that involves it. What counts as slow depends on the hardware, so
+//! each datanode is compared with the others at the same time. If all are slow, none counts as slow.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -11,17 +12,19 @@ use dfs_proto::NodeId;
 use dfs_proto::msg::node::Pace;
 use tokio::time::Instant;
 
-/// Syncs of the last ten seconds below which nothing is concluded.
+/// The fewest syncs in the last ten seconds that allow a conclusion.
 const SYNCS_MIN: u32 = 8;
-/// Other nodes that must have synced as often: two, so that a single fast one does not make all others slow.
+/// How many other datanodes must have synced as often. With two, a single fast datanode does not make all others look
+/// slow.
 const OTHERS_MIN: usize = 2;
-/// The median is taken of a sample of so many, so that a heartbeat costs the same in a large cluster.
+/// The median is taken from a sample of this size, so that a heartbeat costs no more in a large cluster.
 const OTHERS_MAX: usize = 64;
-/// A sync within this is quick enough, however quick the others are, in milliseconds.
+/// A sync within this many milliseconds is never slow, however fast the others are.
 const QUICK_MS: u32 = 100;
-/// How many times longer than the median of the others.
+/// A datanode is slow if its syncs take this many times as long as the median of the others.
 const FACTOR: u32 = 8;
-/// A slow node gets nothing to sync, and so cannot show that it has recovered: it is tried again after this.
+/// A slow datanode gets nothing to sync, and so cannot show that it has recovered. Placement tries it again after this
+/// long.
 const PROBATION: Duration = Duration::from_secs(60);
 /// Slow syncs this long ago say nothing about the present ones.
 const FORGOTTEN: Duration = Duration::from_secs(600);
@@ -48,7 +51,7 @@ struct Laggard {
 pub struct Laggards(HashMap<NodeId, Laggard>);
 
 impl Laggards {
-    /// Takes in the sync latency of one datanode. `others` are those of the other datanodes with a recent heartbeat.
+    /// Records the sync latency of one datanode. `others` are those of the other datanodes with a recent heartbeat.
     pub fn take_in(
         &mut self,
         node: NodeId,

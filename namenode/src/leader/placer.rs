@@ -44,7 +44,7 @@ struct State {
     movable: Vec<ChunkId>,
 }
 
-/// What a datanode has said about a `MoveToClass`.
+/// A datanode's answer to a `MoveToClass`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ClassAnswer {
     Awaited,

@@ -1,9 +1,8 @@
-//! Waits until sessions have shared what they had for themselves.
+//! Recalls delegations, and waits until the sessions have returned them.
 //!
-//! That a directory is private is in the rows; who waits for it is soft state, and decides nothing. The session is
-//! asked on its watch stream, again and again, because it may be without one for a moment. What bounds the wait of
-//! everybody else is the session's lease: a session that has ended has nothing for itself but what it left in journals,
-//! which is put into the files right after that.
+//! Delegations are in the rows. The waiters are soft state, and decide nothing. The leader repeats the recall on the
+//! session's cache stream, because the session may briefly have no stream. The session lease bounds the wait: an ended
+//! session has no delegations except for its journals, which are replayed into the files right afterwards.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -19,10 +18,10 @@ use tokio::time::Instant;
 
 use crate::namenode::Namenode;
 
-/// After so long the session is asked again.
+/// The interval at which a recall is repeated.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
-/// Whoever waits is told to come again after so long.
+/// After this long, a waiting request fails and its sender has to retry.
 const WAIT: Duration = Duration::from_secs(10);
 
 /// For a session's query or change. Shorter than a client's attempt, so that the client learns the cause before it sends the
@@ -31,7 +30,7 @@ pub const SESSION_WAIT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
 pub struct Recalls {
-    /// Something was shared, or a session has ended.
+    /// Notified when a delegation is returned or a session ends.
     progress: Notify,
     /// The files for whose lock delegations requests are waiting.
     queues: parking_lot::Mutex<BTreeMap<InodeId, Weak<Mutex<()>>>>,
@@ -66,7 +65,7 @@ impl Recalls {
     }
 }
 
-/// Asks the sessions to share what they have for themselves.
+/// Asks the sessions to return these delegations.
 pub fn recall_all(namenode: &Namenode, private: Vec<(InodeId, SessionId)>) {
     let mut by_session: BTreeMap<SessionId, Vec<InodeId>> = BTreeMap::new();
     for (inode, session) in private {
@@ -103,11 +102,11 @@ pub fn name_holder(namenode: &Namenode, asker: SessionId, holder: SessionId) -> 
     })
 }
 
-/// One request that waits.
+/// One request that waits for recalls.
 pub struct Recall<'a> {
     namenode: &'a Arc<Namenode>,
     asker: Option<SessionId>,
-    /// When it first found something in the way.
+    /// When a delegation first blocked the request.
     since: Option<Instant>,
 }
 
@@ -121,15 +120,15 @@ impl<'a> Recall<'a> {
         Recall { namenode, asker: Some(session), since: None }
     }
 
-    /// Whether nothing is in the way. If something is, the sessions that have it are asked to share it, and the answer
-    /// comes when it is worth looking again.
+    /// Returns true if no delegation blocks the request. Otherwise recalls the delegations, and returns false when it
+    /// is worth checking again.
     pub async fn shared(
         &mut self,
         in_the_way: impl FnOnce(&dyn View) -> Result<Vec<(InodeId, SessionId)>, Fault>,
     ) -> Result<bool, WireError> {
         let progress = self.namenode.recalls.progress.notified();
         tokio::pin!(progress);
-        // From here on nothing is missed.
+        // No notification is missed from here on.
         progress.as_mut().enable();
         let private = self.namenode.read(in_the_way)?;
         if private.is_empty() {

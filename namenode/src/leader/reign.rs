@@ -1,10 +1,10 @@
-//! Whether this node leads, and is ready to.
+//! Whether this namenode is the leader and is ready to serve.
 
 use dfs_proto::{ErrorKind, WireError};
 use parking_lot::Mutex;
 
-/// The term for which this node leads with its soft state in place. Being elected is not enough: the
-/// state must hold everything that was committed before, and the sessions must have their leases.
+/// The term in which this namenode leads with its soft state in place. Being elected is not enough: it must have
+/// applied everything that was committed before, and the sessions must have their leases.
 #[derive(Default)]
 pub struct Reign(Mutex<Option<u64>>);
 
@@ -21,10 +21,10 @@ impl Reign {
         *self.0.lock()
     }
 
-    /// The term.
+    /// The current term.
     ///
     /// # Errors
-    /// `NotLeader`, with the leader where it is known; `Unavailable` while this node gets ready to lead.
+    /// `NotLeader`, with the leader if it is known; `Unavailable` while this namenode prepares to lead.
     pub fn require(&self, me: u64, leader: Option<u64>) -> Result<u64, WireError> {
         match (*self.0.lock(), leader) {
             (Some(term), Some(leader)) if leader == me => Ok(term),
@@ -54,7 +54,7 @@ mod tests {
         assert_eq!(kind(Some(1)), Err(ErrorKind::Unavailable));
         reign.begin(5);
         assert_eq!(kind(Some(1)), Ok(5));
-        // It has lost the lead and not noticed yet.
+        // It has lost the leadership and has not noticed yet.
         assert_eq!(kind(Some(2)), Err(ErrorKind::NotLeader));
     }
 }

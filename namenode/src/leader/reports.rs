@@ -1,7 +1,7 @@
-//! Comparing what datanodes say they have with what the rows count, shard by shard.
+//! Compares the replicas that datanodes report with those in the rows, shard by shard.
 //!
-//! Heartbeats carry a digest per shard. One that differs for longer than orders need to arrive is asked
-//! for in full; the report comes in pages and is put together here.
+//! Heartbeats carry one digest for each shard. If a digest differs for longer than orders need to arrive, the leader
+//! asks for a full report of that shard. This module assembles the report from its pages.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -12,26 +12,26 @@ use dfs_proto::msg::node::ReplicaReport;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// For how long a digest must differ. A seal or a copy that has just been committed shows in the node's digest one
-/// heartbeat later.
+/// How long a digest must differ before the leader asks for a report. A seal or a copy that has just been committed
+/// shows in the datanode's digest one heartbeat later.
 const PATIENCE: Duration = Duration::from_millis(500);
-/// A digest whose difference keeps changing is asked for after so long. Usually the node is only a heartbeat behind a
+/// The same wait for a digest whose difference keeps changing. Usually the datanode is only one heartbeat behind a
 /// stream of seals or deletions.
 const BUSY_PATIENCE: Duration = Duration::from_secs(10);
-/// Between two looks at a node's open replicas: each costs a row, and there may be thousands.
+/// The interval between checks of a datanode's open replicas. Each costs a row lookup, and there may be thousands.
 const OPEN_EVERY: Duration = Duration::from_secs(2);
-/// After so long it is not only what has just changed that differs.
+/// Recent changes do not explain a difference that lasts this long.
 const LASTING: Duration = Duration::from_secs(30);
-/// Shards asked for in one reply, so that a node that has lost much does not send everything at once.
+/// The most shards requested in one reply, so that a datanode that has lost much does not send everything at once.
 const SHARDS_PER_REPLY: usize = 8;
-/// Replicas of one shard that are put together: 256 shards of them are 256 million chunks on a node.
+/// The most replicas in the report of one shard. With 256 shards, this allows 256 million chunks on a datanode.
 const REPORT_MAX: usize = 1 << 20;
 
 #[derive(Default)]
 pub struct Reports(Mutex<HashMap<NodeId, Node>>);
 
 struct Node {
-    /// When it was looked last at its open replicas.
+    /// When its open replicas were last checked.
     open_looked_at: Option<Instant>,
     /// Per shard, while its digest differs.
     differing: Vec<Option<Differing>>,
@@ -43,7 +43,7 @@ struct Node {
 #[derive(Clone, Copy)]
 struct Differing {
     since: Instant,
-    /// When it was asked for last, or began to differ.
+    /// When the report was last requested, or when the digest began to differ.
     asked: Instant,
     /// The XOR of the two digests in the last heartbeat, and since when it has had this value.
     difference: u64,
@@ -68,9 +68,9 @@ impl Default for Node {
 }
 
 impl Reports {
-    /// Compares a heartbeat's digests with the rows' and returns the shards to ask for: those that have waited longest.
-    /// Of a node that has lost a disk nearly all go on differing until its chunks are copied.
-    /// `backed_up`: orders or commits are waiting that will change one side of the comparison.
+    /// Compares a heartbeat's digests with those of the rows, and returns the shards to request: those that have waited
+    /// longest. After a datanode loses a disk, nearly all its shards keep differing until the chunks are copied.
+    /// `backed_up` means that pending orders or commits will change one side of the comparison.
     pub fn compare(&self, node: NodeId, said: &[u64], counted: &[u64], backed_up: bool, now: Instant) -> Vec<u16> {
         let mut nodes = self.0.lock();
         let Node { differing, reported, .. } = nodes.entry(node).or_default();
@@ -93,7 +93,7 @@ impl Reports {
         let mut due: Vec<_> = due.filter(|(_, differs)| is_due(differs)).collect();
         due.sort_by_key(|(_, differs)| differs.asked);
         due.truncate(SHARDS_PER_REPLY);
-        // Asked again only if it still differs as long again.
+        // The shard is requested again only if it still differs after another such wait.
         due.iter_mut().for_each(|(_, differs)| differs.asked = now);
         due.into_iter().map(|(shard, _)| shard as u16).collect()
     }
@@ -108,7 +108,8 @@ impl Reports {
         self.0.lock().get(&node).is_some_and(|node| !node.reported.contains(&false))
     }
 
-    /// Whether to look again at the open replicas of a node, which no digest speaks of. Says so once.
+    /// Whether it is time to check a datanode's open replicas, which no digest covers. Returns true once for each
+    /// interval.
     pub fn is_time_for_open(&self, node: NodeId, now: Instant) -> bool {
         let mut nodes = self.0.lock();
         let looked_at = &mut nodes.entry(node).or_default().open_looked_at;
@@ -119,16 +120,17 @@ impl Reports {
         is_time
     }
 
-    /// Whether a shard's digest has differed in every heartbeat for long. Its node has lost something that nobody else has, or
-    /// is given new chunks all the time: of any single replica that says nothing.
+    /// Whether a shard's digest has differed in every heartbeat for a long time. The datanode has then lost a chunk
+    /// that has no other replica, or keeps getting new chunks. In either case, the difference says nothing about any
+    /// single replica.
     pub fn goes_on_differing(&self, node: NodeId, shard: usize, now: Instant) -> bool {
         let nodes = self.0.lock();
         let differs = nodes.get(&node).and_then(|node| node.differing[shard]);
         differs.is_some_and(|differs| now.saturating_duration_since(differs.since) >= LASTING)
     }
 
-    /// Takes in one page; returns the whole report, sorted by chunk, with the last one. Pages out of
-    /// order drop what has come so far: the shard is asked for again.
+    /// Adds one page, and returns the whole report, sorted by chunk, after the last page. A page that is out of order
+    /// discards the earlier ones, and the shard is requested again.
     pub fn page(
         &self,
         node: NodeId,
@@ -161,7 +163,7 @@ impl Reports {
         Some(whole)
     }
 
-    /// Forgets everything: another namenode compares now.
+    /// Clears the state, because the leader has changed.
     pub fn clear(&self) {
         self.0.lock().clear();
     }

@@ -1,7 +1,7 @@
-//! Leases of client sessions.
+//! Session leases.
 //!
-//! The rows say which sessions exist; when each was renewed last is known to the leader alone. A new
-//! leader cannot know it and gives every session a full lease.
+//! The rows say which sessions exist, but only the leader knows when each was last renewed. A new leader therefore
+//! gives every session a full lease.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -23,7 +23,7 @@ pub struct Sessions(Mutex<Leases>);
 #[derive(Default)]
 struct Leases {
     lease: Duration,
-    /// As many as there are session rows.
+    /// One entry for each session row.
     sessions: HashMap<SessionId, Lease>,
     /// When the leader last heard from any datanode or session while it had a majority.
     last_contact: Option<Instant>,
@@ -66,14 +66,14 @@ impl Lease {
 }
 
 impl Sessions {
-    /// Starts over with the sessions that the rows name, each with a full lease from now.
+    /// Resets the table to the sessions in the rows, and gives each a full lease from now.
     pub fn begin(&self, sessions: impl IntoIterator<Item = (SessionId, NodeId)>, lease: Duration, now: Instant) {
         let sessions = sessions.into_iter().map(|(id, holder)| (id, Lease::new(holder, now, false))).collect();
         *self.0.lock() = Leases { lease, sessions, last_contact: Some(now) };
     }
 
-    /// Gives a full lease to sessions that have rows and none here: whoever opened one may have gone
-    /// before it was told, and then nobody would ever end it.
+    /// Gives a full lease to the sessions that have a row but no lease. The client that opened one may have gone before
+    /// it got the reply, and the session would otherwise never end.
     pub fn adopt(&self, sessions: impl IntoIterator<Item = (SessionId, NodeId)>, now: Instant) {
         let mut leases = self.0.lock();
         for (session, holder) in sessions {
@@ -109,11 +109,11 @@ impl Sessions {
         self.0.lock().sessions.remove(&session);
     }
 
-    /// Renews the lease. Every request of a session does, not only `Renew`.
+    /// Renews the lease. Every request of a session does this, not only `Renew`.
     ///
     /// # Errors
-    /// `SessionExpired` if the session has ended or its lease has run out, even when the command that
-    /// ends it is not committed yet; `Forbidden` if it belongs to another certificate.
+    /// `SessionExpired` if the session has ended or its lease has expired, even if the command that ends it is not
+    /// committed yet. `Forbidden` if the session belongs to another certificate.
     pub fn renew(&self, session: SessionId, holder: NodeId, now: Instant) -> Result<(), WireError> {
         let mut leases = self.0.lock();
         let (counted, expires_after) = (leases.counted_until(now), leases.lease);
@@ -159,14 +159,14 @@ impl Sessions {
         }
     }
 
-    /// How long nothing was heard of a session, as far as this leader knows.
+    /// How long a session has been silent, as far as this leader knows.
     pub fn silence(&self, session: SessionId, now: Instant) -> Duration {
         let leases = self.0.lock();
         leases.sessions.get(&session).map_or(Duration::ZERO, |lease| now.saturating_duration_since(lease.renewed))
     }
 
-    /// Sessions whose lease has run out, at most `limit`. They stay listed until `closed`, so that a
-    /// failed proposal is made again.
+    /// At most `limit` sessions whose lease has expired. They stay listed until `closed`, so that a failed proposal is
+    /// repeated.
     pub fn expired(&self, limit: usize, now: Instant) -> Vec<SessionId> {
         let leases = self.0.lock();
         let now = leases.counted_until(now);
@@ -174,15 +174,15 @@ impl Sessions {
         leases.sessions.iter().filter(|(_, lease)| out(lease)).map(|(session, _)| *session).take(limit).collect()
     }
 
-    /// Sessions that have not been heard from for more than half a lease, or not at all by this leader. A client that
-    /// lives renews every third of the lease, so what these have open is most likely left behind.
+    /// The sessions that have been silent for more than half a lease, or that this leader has never heard from. A
+    /// running client renews every third of the lease, so the open files of these sessions are probably abandoned.
     pub fn silent(&self, now: Instant) -> Vec<SessionId> {
         let leases = self.0.lock();
         let silent = |lease: &Lease| !lease.heard || now.saturating_duration_since(lease.renewed) > leases.lease / 2;
         leases.sessions.iter().filter(|(_, lease)| silent(lease)).map(|(session, _)| *session).collect()
     }
 
-    /// Requests reach this leader, and a majority confirms it.
+    /// Records that requests reach this leader while a majority confirms it.
     pub fn note_contact(&self, now: Instant) {
         self.0.lock().note_contact(now);
     }

@@ -1,4 +1,4 @@
-//! What has to come before a snapshot is taken: everything that clients have done is stored, and no file has a journal.
+//! Prepares for a snapshot: clients must have stored their pending changes, and no file may have a journal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,14 +12,14 @@ use tokio::time::Instant;
 
 use super::Watches;
 
-/// A client that has not stored everything after so long is left behind.
+/// The snapshot goes ahead without a client that has not flushed after this long.
 const STORE: Duration = Duration::from_secs(10);
 
-/// Who could not be asked is asked again after so long.
+/// The interval at which the leader tries again to ask a client that it could not reach.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
 pub struct Snapshots {
-    /// Snapshots are taken one after the other.
+    /// Admits one snapshot at a time.
     turn: Semaphore,
     /// No journal may begin.
     taking: AtomicBool,
@@ -42,7 +42,7 @@ impl Default for Snapshots {
     }
 }
 
-/// A snapshot is being taken. Until this is dropped no journal begins.
+/// A guard for a snapshot in progress. No journal begins until it is dropped.
 pub struct Taking<'a> {
     snapshots: &'a Snapshots,
     _turn: SemaphorePermit<'a>,
@@ -71,7 +71,7 @@ impl Snapshots {
         self.taking.load(Ordering::Acquire)
     }
 
-    /// A session has stored everything that it had done when it was asked under this number.
+    /// Records that a session has completed the flush with this number.
     pub fn stored(&self, session: SessionId, number: u64) {
         let mut asked = self.asked.lock();
         if asked.0 == number && asked.1.insert(session) {
@@ -140,7 +140,7 @@ mod tests {
             let number = quick.recv().await.unwrap().revocation.store;
             snapshots.stored(SessionId(2), number ^ 1);
             snapshots.stored(SessionId(1), number);
-            // It is asked once only.
+            // It is asked only once.
             quick.recv().await
         };
         let ended = tokio::select! {

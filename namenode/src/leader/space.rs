@@ -30,7 +30,7 @@ const UNSEEN_KEPT: Duration = Duration::from_secs(3);
 /// The least time between two scans for expired entries.
 const SWEEP: Duration = Duration::from_millis(250);
 
-/// What the last heartbeat says about the space of one datanode.
+/// The space of one datanode according to its last heartbeat.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct NodeSpace {
     /// Free space without the last chunk's worth of each volume, in which the leader places nothing.
@@ -90,7 +90,7 @@ impl Drop for Allocating<'_> {
     }
 }
 
-/// The datanodes as a decision about space needs them.
+/// The datanodes' data that a decision about space needs.
 pub struct Capacity {
     pub nodes: Vec<(NodeView, NodeSpace)>,
     pub min_copies: usize,

@@ -1,14 +1,13 @@
-//! Which sessions remember which inodes, and are told before anybody sees them changed.
+//! Tracks which sessions cache which inodes, and invalidates those caches before any other client sees a change.
 //!
-//! A session that watches an inode may answer from memory as long as two things hold: it was not told to
-//! forget the inode, and its *validity* has not run out. A change is made visible in this order: the
-//! watching sessions are noted as owing an answer, then the rows are written, then the sessions are told;
-//! and until each has answered, or its validity is over, no query that touches the inode is answered and
-//! the change is not acknowledged. So nobody can see the new state while somebody else still sees the
-//! old one.
+//! A session that watches an inode may answer from its cache until it gets an invalidation for the inode or its cache
+//! lease expires. A change becomes visible in three steps. First the leader records that each watching session owes an
+//! acknowledgement, which the code calls a debt. Then it writes the rows, and then it sends the invalidations. Until
+//! every debt is acknowledged or its lease has expired, the leader neither acknowledges the change nor answers a query
+//! about the inode. So no client sees the new state while another still sees the old one.
 //!
-//! Validity is never longer than the leader's own lease. Whoever leads next has therefore nothing to
-//! revoke: when it can be elected, all validities that its predecessor gave have run out.
+//! A cache lease never outlasts the leader lease. A new leader therefore has nothing to invalidate: all cache leases of
+//! its predecessor have expired before it can be elected.
 
 mod crowds;
 mod index;
@@ -28,7 +27,8 @@ use super::ANSWER_DEADLINE;
 use crowds::Crowds;
 use index::{Aspects, Index};
 
-/// Inodes that one session may watch. One that asks for more loses its stream and begins anew with nothing.
+/// The most inodes that one session may watch. A session that asks for more loses its stream, and starts again with an
+/// empty cache.
 const WATCHED_MAX: usize = 1 << 18;
 /// The inodes that all sessions watch may take this share of the machine's memory, at about 100 bytes each. When a
 /// session asks for more, idle sessions lose their caches; if there are none, that session does.
@@ -37,10 +37,10 @@ const MEMORY_PER_WATCHED: u64 = 16 * 100;
 const WATCHED_BY_ALL_MIN: usize = 1 << 21;
 /// Waiting requests are divided by the session that they wait for, so that an answer wakes only a few.
 const WAITING_GROUPS: usize = 1024;
-/// Revocations on their way to one session. One that does not keep up loses its stream, and with it all
-/// that it remembers.
+/// The most invalidations queued for one session. A session that does not keep up loses its stream, and with it its
+/// cache.
 const QUEUE: usize = 256;
-/// Debts that are kept before those that are settled are swept out.
+/// The number of debts at which the settled ones are removed.
 const SWEEP_AT: usize = 1024;
 
 /// How long a removal or a delegation waits for a session to close its cached opens. It is correct without that.
@@ -48,9 +48,9 @@ const CLOSE_WAIT: Duration = Duration::from_millis(200);
 
 pub struct Watches {
     table: Mutex<Table>,
-    /// A session of this group has answered, or is gone.
+    /// Notified when a session of this group acknowledges an invalidation or is removed.
     progress: Vec<Notify>,
-    /// Inodes that all sessions may watch.
+    /// The most inodes that all sessions together may watch.
     watched_max: usize,
 }
 
@@ -69,26 +69,27 @@ struct Table {
     lives: HashMap<SessionId, Life>,
     watched: Index,
     crowds: Crowds,
-    /// Inodes whose rows are being written: a reader cannot know which of the two states it gets.
+    /// The inodes whose rows are being written. A reader cannot know whether it gets the old or the new state.
     writing: HashSet<InodeId>,
-    /// Goes up before rows are written, and when they are.
+    /// Incremented before and after rows are written.
     writes: u64,
-    /// What is owed before something about these inodes may be said: at most one open debt of each session.
+    /// The debts that must be settled before a query about the inode is answered. Each session has at most one open
+    /// debt for an inode.
     by_inode: HashMap<InodeId, Vec<Debt>>,
-    /// What these requests have to wait for before they are answered, and which inodes their own session has to forget.
-    /// Kept until they are.
+    /// What each request must wait for before it is answered, and which inodes its own session must invalidate. An
+    /// entry is kept until the request is answered.
     by_request: HashMap<RequestId, Consequence>,
-    /// Revocations that must not overtake those of the rows that are being written.
+    /// Invalidations that must not overtake those for the rows that are being written.
     deferred: Notices,
     sweep_at: usize,
 }
 
-/// One watch stream.
+/// One session's cache stream.
 struct Life {
     number: u64,
-    /// `None` once the stream is broken: its session may not know that yet, and nobody can tell it.
+    /// `None` once the stream is broken. The session may not have noticed, and the leader cannot tell it.
     revocations: Option<mpsc::Sender<Invalidation>>,
-    /// Until then the session may believe what it remembers.
+    /// The end of the session's cache lease.
     valid_until: Moment,
     sent: u64,
     done: u64,
@@ -98,7 +99,7 @@ struct Life {
     closing: Option<(usize, Moment)>,
 }
 
-/// A session owes the answer to a revocation, until its validity is over.
+/// A session's outstanding acknowledgement of an invalidation. It lapses when the session's cache lease expires.
 #[derive(Clone, Copy, Debug)]
 struct Debt {
     session: SessionId,
@@ -115,19 +116,19 @@ impl Debt {
     }
 }
 
-/// What has to happen before a request is answered that has changed something.
+/// What must happen before the leader answers a request that has made a change.
 #[derive(Debug)]
 struct Consequence {
     at: Moment,
-    /// Inodes of which other sessions believed something older, whether this change or an earlier one has ended that.
+    /// The inodes for which other sessions owe an acknowledgement, because of this change or an earlier one.
     others: Vec<InodeId>,
-    /// Inodes that its own session has to forget.
+    /// The inodes that the request's own session must invalidate.
     own: Vec<InodeId>,
 }
 
 /// What one applied command has changed.
 pub struct Changed<'a> {
-    /// Who asked for it, if it was a client.
+    /// The request, if a client sent the command.
     pub request: Option<RequestId>,
     pub inodes: &'a [InodeId],
     /// Those of `inodes` in which it has changed only entries.
@@ -157,12 +158,12 @@ struct Outdated {
     moved: Vec<InodeId>,
 }
 
-/// Revocations for the streams, to be sent once the rows are written.
+/// Invalidations to send once the rows are written.
 #[derive(Default)]
 pub struct Notices(Vec<(mpsc::Sender<Invalidation>, SessionId, u64, Invalidation)>);
 
 impl Table {
-    /// What is still owed before something about this inode may be said. What is settled is dropped.
+    /// The open debts that delay answers about this inode. Drops the settled ones.
     fn owed(&mut self, inode: InodeId, now: Moment) -> &[Debt] {
         if let Some(debts) = self.by_inode.get_mut(&inode) {
             debts.retain(|debt| debt.is_owed(&self.lives, now));
@@ -177,13 +178,13 @@ impl Table {
     fn awaited(&self, request: RequestId, now: Moment) -> Option<Debt> {
         let consequence = self.by_request.get(&request)?;
         let debts = consequence.others.iter().filter_map(|inode| self.by_inode.get(inode)).flatten();
-        // What has become owed since then is for later requests to wait for.
+        // This request does not wait for debts that arose after it was applied.
         let counts = |debt: &&Debt| debt.session != request.session && debt.since <= consequence.at;
         debts.filter(counts).find(|debt| debt.is_owed(&self.lives, now)).copied()
     }
 
-    /// The chosen watchers stop watching these aspects of an inode, and owe an answer. Returns whether there were any.
-    /// Answers about `parents` wait for those that may still use the inode's name.
+    /// Removes these aspects of an inode from the chosen watchers, and records a debt for each. Returns whether there
+    /// were any. Answers about `parents` wait for the watchers that may still use the inode's name.
     fn revoke(
         &mut self,
         (inode, aspects, parents): (InodeId, Aspects, &[InodeId]),
@@ -218,7 +219,7 @@ impl Table {
         let mut ready = Vec::with_capacity(notices.len());
         for (session, Outdated { inodes, entries, moved }) in notices {
             let Some(life) = self.lives.get_mut(&session) else { continue };
-            // All of it has one number, that of the last piece.
+            // All pieces count as one invalidation, whose number the last piece carries.
             life.sent += 1;
             let Some(stream) = &life.revocations else { continue };
             let pieces = inodes.len().max(entries.len()).max(moved.len()).div_ceil(REVOKED_MAX);
@@ -244,12 +245,12 @@ impl Table {
         }
     }
 
-    /// Notes what follows for a request from its change of an inode, after the others were noted as owing an answer.
+    /// Records the consequence of a request's change to an inode. Call it after the other sessions' debts are recorded.
     fn note(&mut self, request: RequestId, inode: InodeId, now: Moment) {
         let debts = self.by_inode.get(&inode).map_or(&[][..], Vec::as_slice);
         let others = debts.iter().any(|debt| debt.session != request.session);
-        // It goes on watching, because of a directory it keeps the names that this change has not touched. And what it
-        // has to forget for another's sake has perhaps not reached it when this answer does.
+        // The request's own session keeps watching, because it keeps a directory's entries that this change has not
+        // touched. An invalidation for another session's change may also reach it later than this answer.
         let own = self.watched.get(request.session, inode) != Aspects::default()
             || debts.iter().any(|debt| debt.session == request.session);
         if !others && !own {
@@ -261,21 +262,22 @@ impl Table {
         consequence.own.extend(own.then_some(inode));
     }
 
-    /// The session remembers nothing any more.
+    /// Removes a session that no longer caches anything.
     fn remove(&mut self, session: SessionId) {
         self.lives.remove(&session);
         self.watched.remove(session);
     }
 
-    /// Forgets the sessions that lost their stream and whose validity has run out since.
+    /// Removes the sessions that have lost their stream and whose cache lease has expired since.
     fn remove_silent(&mut self, now: Moment) {
         let silent = |life: &Life| life.revocations.is_none() && now >= life.valid_until;
         let gone: Vec<_> = self.lives.iter().filter(|(_, life)| silent(life)).map(|(session, _)| *session).collect();
         gone.into_iter().for_each(|session| self.remove(session));
     }
 
-    /// Whether `asker` may watch so many inodes more. If there is no room, the sessions that believe nothing any more are
-    /// forgotten, whoever watches most first, until there is. They hear of it by the end of their streams.
+    /// Whether `asker` may watch `wanted` more inodes. If the table is full, removes sessions whose cache lease has
+    /// expired until there is room, beginning with the one that watches most. Their streams end, which tells them to
+    /// drop their caches.
     fn make_room(&mut self, wanted: usize, watched_max: usize, asker: SessionId, now: Moment) -> bool {
         if self.watched.len() + wanted <= watched_max {
             return true;
@@ -297,14 +299,14 @@ impl Table {
             return;
         }
         self.by_inode.retain(|_, debts| debts.iter().any(|debt| debt.is_owed(&self.lives, now)));
-        // Whoever would have been answered has given up. What was owed is over long before.
+        // The senders of these requests have given up, and the debts have long expired.
         self.by_request.retain(|_, consequence| now < consequence.at + ANSWER_DEADLINE);
         self.sweep_at = 2 * (self.by_inode.len() + self.by_request.len());
     }
 }
 
 impl Watches {
-    /// Ends every stream: this node has begun or ended to lead.
+    /// Ends every stream, because this namenode has gained or lost the leadership.
     pub fn clear(&self) {
         let mut table = self.table.lock();
         let writing = std::mem::take(&mut table.writing);
@@ -313,7 +315,7 @@ impl Watches {
         self.progress.iter().for_each(Notify::notify_waiters);
     }
 
-    /// Breaks every stream: this process stops. What the sessions remember counts on.
+    /// Breaks every stream, because this process is stopping. The sessions' cache leases still count.
     pub fn break_streams(&self) {
         self.table.lock().lives.values_mut().for_each(|life| life.revocations = None);
     }
@@ -326,7 +328,7 @@ impl Watches {
         }
     }
 
-    /// A session's new stream. By opening it the session says that it has forgotten everything.
+    /// Registers a session's new stream. By opening it, the session declares that its cache is empty.
     pub fn begin(&self, session: SessionId, now: Moment) -> (u64, mpsc::Receiver<Invalidation>) {
         let (revocations, receiver) = mpsc::channel(QUEUE);
         let mut table = self.table.lock();
@@ -340,14 +342,14 @@ impl Watches {
         (number, receiver)
     }
 
-    /// The stream is broken. What the session remembers counts until its validity is over.
+    /// Records that the stream is broken. The session's cache counts until its lease expires.
     pub fn end(&self, session: SessionId, life: u64) {
         if let Some(current) = self.table.lock().lives.get_mut(&session).filter(|current| current.number == life) {
             current.revocations = None;
         }
     }
 
-    /// The session has forgotten everything up to this revocation.
+    /// Records that the session has applied all invalidations up to this number.
     pub fn done(&self, session: SessionId, life: u64, number: u64) {
         if let Some(current) = self.table.lock().lives.get_mut(&session).filter(|current| current.number == life) {
             current.heard = Moment::now();
@@ -369,14 +371,15 @@ impl Watches {
         &self.progress[session.0 as usize % WAITING_GROUPS]
     }
 
-    /// As long as this stays the same no writing of rows begins, and none ends.
+    /// A counter that changes whenever a write of rows begins or ends.
     pub fn writes(&self) -> u64 {
         self.table.lock().writes
     }
 
-    /// Lets a session cache what an answer shows. Call before reading; an earlier read is as good if `writes` has stayed the
-    /// same since. `lease` is the leader's own from `now` on. Returns `None` if the session may cache nothing of it, which
-    /// includes an answer with a crowded directory unless the session `accepts_part`.
+    /// Lets a session cache what an answer shows. Call it before reading the rows; an earlier read is also valid if
+    /// `writes` has not changed since. `lease` is the rest of the leader lease from `now`. Returns `None` if the
+    /// session may cache none of the answer, which includes an answer with a crowded directory unless the session
+    /// `accepts_part`.
     pub fn watch(
         &self,
         (session, life): (SessionId, u64),
@@ -393,7 +396,7 @@ impl Watches {
         });
         let changing = inodes.iter().any(|inode| table.writing.contains(inode) || !table.owed(*inode, now).is_empty());
         let current = table.lives.get(&session).filter(|current| current.number == life)?;
-        // A session that owes an answer gets no more time for it.
+        // A session that owes an acknowledgement gets no extension of its lease.
         if changing || lease.is_zero() || current.done < current.sent || current.revocations.is_none() {
             return None;
         }
@@ -428,7 +431,7 @@ impl Watches {
         self.table.lock().crowds.allows_delegation(directory, session, Moment::now())
     }
 
-    /// Notes who has to be told. Call before the rows are written, and `tell` afterwards.
+    /// Records which sessions need invalidations. Call it before the rows are written, and call `tell` afterwards.
     pub fn about_to_change<'a>(&self, changes: impl Iterator<Item = Changed<'a>>, now: Moment) -> Notices {
         let mut notices = HashMap::new();
         let mut table = self.table.lock();
@@ -460,14 +463,14 @@ impl Watches {
         table.number(notices)
     }
 
-    /// Asks a session to share directories that it has for itself, if it can be reached now.
+    /// Asks a session to return its delegations on these inodes, if it has a stream now.
     pub fn recall(&self, session: SessionId, inodes: &[InodeId], lock_waiters: u32) {
         let table = self.table.lock();
         let Some(life) = table.lives.get(&session) else { return };
         let Some(stream) = &life.revocations else { return };
         for piece in inodes.chunks(REVOKED_MAX) {
-            // Its answer to this says nothing about what it was told to forget, some of which may not be on its way
-            // yet. A session that does not keep up is asked again.
+            // The number is 0, so the reply acknowledges no invalidation; some may not have been sent yet. If the queue
+            // is full, the caller asks again later.
             let revocation = Revocation { number: 0, inodes: Vec::new(), recalled: piece.to_vec(), store: 0 };
             let _ = stream.try_send(Invalidation { lock_waiters, ..revocation.into() });
         }
@@ -524,7 +527,7 @@ impl Watches {
         self.table.lock().lives.get(&session).is_some_and(|life| life.revocations.is_some())
     }
 
-    /// The rows are written. Tells the sessions.
+    /// Sends the invalidations, after the rows are written.
     pub fn tell(&self, notices: Notices) {
         let mut table = self.table.lock();
         table.writing.clear();
@@ -542,7 +545,8 @@ impl Watches {
         self.table.lock().watched.inodes_of(session).take(limit).copied().collect()
     }
 
-    /// Makes these sessions forget an inode whose row stays the same. `settled` waits for their answers.
+    /// Invalidates an inode in these sessions although its row stays the same. `settled` waits for their
+    /// acknowledgements.
     pub fn invalidate(&self, inode: InodeId, sessions: &[SessionId]) {
         let mut table = self.table.lock();
         let (aspects, mut notices) = (Aspects::CONTENTS | Aspects::PERMISSIONS, HashMap::new());
@@ -554,13 +558,14 @@ impl Watches {
         }
     }
 
-    /// Returns when nobody believes older answers about these inodes any more.
+    /// Waits until no session can use outdated cache entries for these inodes.
     pub async fn settled(&self, inodes: &[InodeId]) {
         self.wait(|table, now| inodes.iter().find_map(|inode| table.owed(*inode, now).first().copied())).await;
     }
 
-    /// Returns when nobody believes any more what was true before this request, with the inodes that its own session has
-    /// to forget. These are told once: a session that asks again forgets everything.
+    /// Waits until no other session can use cache entries from before this request. Returns the inodes that the
+    /// request's own session must invalidate. They are returned only once, so a session that repeats a request drops
+    /// its whole cache.
     pub async fn consequences(&self, request: RequestId) -> Vec<InodeId> {
         self.wait(|table, now| table.awaited(request, now)).await;
         self.table.lock().by_request.remove(&request).map(|consequence| consequence.own).unwrap_or_default()

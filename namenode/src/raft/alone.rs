@@ -1,5 +1,5 @@
-//! Makes one namenode of a group that has lost its majority a group of its own, while it does not run.
-//! `CONSISTENCY.md`, section 11.6, says what is lost and why nothing else is.
+//! Turns one stopped namenode of a group that has lost its majority into a group of one. `CONSISTENCY.md`, section
+//! 11.6, explains what is lost and why nothing else is.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -14,14 +14,14 @@ use crate::store::StoreError;
 use crate::store::log::{LogChange, LogDb, Mark};
 use crate::store::state::StateStore;
 
-/// Bytes of entries that are looked at together.
+/// The bytes of log entries that are read at a time.
 const READ_BYTES: usize = 4 << 20;
 
-/// Terms that are passed over: the others may have had many since this one heard of them, and datanodes obey no leader of an
-/// older one than they have seen.
+/// How many terms the survivor skips. The others may have reached much higher terms than it knows, and datanodes ignore
+/// a leader whose term is lower than one that they have seen.
 const TERMS_PASSED_OVER: u64 = 1 << 32;
 
-/// Who was in the group, and where its log ended here.
+/// The members of the group, and the end of its log on this namenode.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Left {
     pub others: Vec<(u64, Member)>,
@@ -30,10 +30,10 @@ pub struct Left {
     pub applied_at: Timestamp,
 }
 
-/// What the folder of a namenode that does not run says of its group.
+/// Reads what the data directory of a stopped namenode records about its group.
 ///
 /// # Errors
-/// When the folder cannot be read, or its namenode never took part in a group.
+/// If the directory cannot be read, or the namenode has never been in a group.
 pub fn look(own: u64, data_dir: &Path) -> Result<Left, StoreError> {
     let (log, state) = open(data_dir)?;
     let seen = Seen::of(&log, &state)?;
@@ -41,7 +41,8 @@ pub fn look(own: u64, data_dir: &Path) -> Result<Left, StoreError> {
     Ok(Left { others, last_index: seen.last.index, applied_at: seen.applied_at })
 }
 
-/// Appends two entries: from then on `own` is the only member, and the state knows it.
+/// Appends two entries: a membership with `own` as the only member, and the command that records the recovery in the
+/// state.
 pub fn go_alone(own: u64, member: &Member, data_dir: &Path) -> Result<(), StoreError> {
     let (log, state) = open(data_dir)?;
     let Seen { last, vote, mut members, is_cut, .. } = Seen::of(&log, &state)?;
@@ -60,13 +61,13 @@ pub fn go_alone(own: u64, member: &Member, data_dir: &Path) -> Result<(), StoreE
         changes.extend([
             LogChange::Purge { to: u64::MAX },
             LogChange::Mark(Mark::Purged, encode(&last)?),
-            // What the others had committed behind that is gone here.
+            // Anything that the others committed after `last` is lost here.
             LogChange::Mark(Mark::Committed, encode(&Some(last))?),
         ]);
     }
     changes.extend([
         LogChange::Mark(Mark::Vote, encode(&Vote::new(term, own))?),
-        // What this node remembers of the others would keep nobody from anything any more.
+        // The records about the former peers no longer protect anything.
         LogChange::Mark(Mark::Peers, encode(&BTreeMap::<u64, ()>::new())?),
     ]);
     for entry in &entries {
@@ -78,11 +79,11 @@ pub fn go_alone(own: u64, member: &Member, data_dir: &Path) -> Result<(), StoreE
 struct Seen {
     last: LogId,
     vote: Vote,
-    /// By the latest membership that this node has heard of, committed or not.
+    /// The latest membership that this namenode knows, committed or not.
     members: BTreeMap<u64, Member>,
     applied_at: Timestamp,
-    /// The log begins behind what is applied, or ends in front of it: a snapshot was to come, and one of them was replaced.
-    /// `last` is where the state is.
+    /// The log begins after the applied index or ends before it, because the installation of a snapshot replaced only
+    /// one of log and state. `last` is then the position of the state.
     is_cut: bool,
 }
 
@@ -93,7 +94,7 @@ impl Seen {
         let vote = log.mark(Mark::Vote)?.map(|bytes| decode::<Vote>(&bytes)).transpose()?;
         let mut is_cut = purged > applied.last_applied;
         let (mut last, mut membership) = (applied.last_applied, applied.membership.membership().clone());
-        // Nothing of a cut log counts.
+        // No entry of such a log counts.
         let mut next = if is_cut { u64::MAX } else { purged.map_or(0, |purged| purged.index + 1) };
         let mut log_end = purged;
         loop {

@@ -1,7 +1,7 @@
-//! Linearizable reads: proof that this node still leads and has applied what was committed before.
+//! Linearizable reads: a proof that this node still leads and has applied everything committed before the read.
 //!
-//! One proof costs a round to the followers. Reads that come while one is under way share the next one:
-//! a proof that began before a read arrived says nothing about that read.
+//! One proof costs a round trip to the followers. Reads that arrive during a proof share the next one, because a proof
+//! that began before a read arrived is not valid for that read.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use tokio::sync::{mpsc, oneshot};
 use super::node::{ProposeError, read_error};
 use super::types::Raft;
 
-/// Reads that wait for one proof. More is an overload.
+/// The most reads that may wait for one proof. More count as overload.
 const QUEUE: usize = 16_384;
-/// Rounds tried before the reads are told that there is no quorum. A single one fails as soon as the
-/// followers are busy for a heartbeat interval.
+/// The rounds that are tried before the reads fail for lack of a quorum. A single round fails whenever the followers
+/// are busy for a heartbeat interval.
 const ROUNDS: usize = 5;
 /// How long the state may lag behind the proof.
 const APPLY_DEADLINE: Duration = Duration::from_secs(5);
@@ -31,7 +31,7 @@ impl Barrier {
         Barrier(queue)
     }
 
-    /// Returns when everything that was committed before the call is in the state of this node, which leads.
+    /// Waits until this node is confirmed as the leader, and has applied everything that was committed before the call.
     pub async fn pass(&self) -> Result<(), ProposeError> {
         let (reply, passed) = oneshot::channel();
         self.0.try_send(reply).map_err(|_| ProposeError::Unavailable("too many reads are waiting".into()))?;
@@ -47,7 +47,7 @@ async fn run(raft: Raft, mut queue: mpsc::Receiver<Waiting>) {
         }
         let result = prove(&raft).await;
         for waiting in all {
-            // Readers that have given up are not waiting.
+            // The reader may have given up.
             let _ = waiting.send(result.clone());
         }
     }

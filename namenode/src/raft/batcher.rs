@@ -1,8 +1,8 @@
-//! Group commit: proposals that come while one entry is on its way share the next one.
+//! Group commit: proposals that arrive while one entry is in flight share the next entry.
 //!
-//! openraft appends one entry at a time and waits for its flush, so throughput is commands per entry
-//! times flushes per second. One task drains the queue into one entry, waits until that is applied, and
-//! hands each proposer its own outcome. It never waits for more to come.
+//! openraft appends one entry at a time and waits for its flush, so throughput is commands per entry times flushes per
+//! second. One task drains the queue into one entry, waits until that is applied, and gives each proposer its outcome.
+//! It never waits for more proposals to arrive.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,18 +19,18 @@ use super::node::{ProposeError, write_error};
 use super::types::{Batch, Raft};
 use crate::monitoring::events::RAFT;
 
-/// Proposals that wait. More means that the disk or the quorum does not keep up: newcomers are told to
-/// come back rather than to wait for a deadline.
+/// The most queued proposals. More means that the disk or the quorum cannot keep up, so new proposals are refused at
+/// once and do not wait for a deadline.
 const QUEUE: usize = 8192;
-/// Commands in one entry.
+/// The most commands in one entry.
 const COMMANDS_MAX: usize = 1000;
-/// Encoded commands in one entry. A command that is larger by itself travels alone.
+/// The most bytes of encoded commands in one entry. A larger command gets an entry of its own.
 const BYTES_MAX: usize = 1 << 20;
-/// One command, encoded. With the envelope of its entry it fits into a message to the other namenodes: a leader whose log
-/// has what no follower takes would lose the lead, and so would the next.
+/// The largest encoded command. With its entry's envelope, it must fit into one Raft message. A leader whose log had an
+/// entry that no follower accepts would lose the leadership, and so would the next one.
 const COMMAND_MAX: usize = RAFT_FRAME_MAX - (64 << 10);
 
-/// What is in force until it is known what became of a proposal. It is dropped then, on the batcher's task.
+/// A guard that must live until the outcome of a proposal is known. The batcher's task then drops it.
 pub type Kept = Box<dyn Send>;
 
 struct Proposal {
@@ -42,11 +42,11 @@ struct Proposal {
 #[derive(Clone)]
 pub struct Batcher {
     queue: mpsc::Sender<Proposal>,
-    /// How many reasons there are to take no proposals.
+    /// The number of live `Pause` guards.
     pauses: Arc<AtomicUsize>,
 }
 
-/// While it lives, proposals are refused.
+/// A guard that makes the batcher refuse proposals.
 pub struct Pause(Arc<AtomicUsize>);
 
 impl Drop for Pause {
@@ -56,26 +56,27 @@ impl Drop for Pause {
 }
 
 impl Batcher {
-    /// Starts the task; it ends when the last handle is dropped. `applied_term` is that of the last entry applied here.
+    /// Starts the task, which ends when the last handle is dropped. `applied_term` is the term of the last entry
+    /// applied here.
     ///
-    /// openraft answers a proposal when its entry is applied here, or when it is cut off from the log for another
-    /// leader's. A snapshot of that leader takes the place of both, and the answer never comes: whoever waited for it
-    /// would wait for ever, and every proposal behind it, also when this node leads again. But once something of a
-    /// later term has been applied, all that was of this one has been, or is gone.
+    /// openraft answers a proposal when its entry is applied here, or when another leader's entries replace it. If a
+    /// snapshot from that leader arrives instead, the answer never comes. That would block this proposal and all later
+    /// ones forever, even after this node leads again. So the wait also ends when an entry of a later term is applied:
+    /// by then, every entry of this term is applied or lost.
     pub fn start(raft: Raft, clock: Clock, applied_term: watch::Receiver<u64>) -> Batcher {
         let write = move |batch| {
             let (raft, mut applied_term) = (raft.clone(), applied_term.clone());
             async move {
                 let (term, began) = (raft.metrics().borrow().current_term, Instant::now());
                 tokio::select! {
-                    // An answer that is there is right, whatever else has happened.
+                    // Prefer the real answer if there is one.
                     biased;
                     written = raft.client_write(batch) => {
                         let outcomes = written.map_err(write_error)?.data.each;
                         RAFT.commit.record(began.elapsed());
                         Ok(outcomes)
                     }
-                    // It ends with Raft, which ends the write as well.
+                    // The channel closes when Raft stops, which also ends the write.
                     Ok(_) = applied_term.wait_for(|applied| *applied > term) => Err(ProposeError::Overtaken),
                 }
             }
@@ -83,8 +84,8 @@ impl Batcher {
         Batcher::start_with(write, clock)
     }
 
-    /// `write` returns when its batch is applied, with an outcome for each command, or will not be applied while
-    /// this node leads in this term.
+    /// `write` returns an outcome for each command when its batch is applied. It fails when the batch can no longer be
+    /// applied while this node leads in this term.
     fn start_with<W, F>(write: W, clock: Clock) -> Batcher
     where
         W: Fn(Batch) -> F + Send + 'static,
@@ -100,14 +101,14 @@ impl Batcher {
         QUEUE - self.queue.capacity()
     }
 
-    /// Takes no proposals until the guard is dropped. Those that wait already are carried out.
+    /// Refuses new proposals until the guard is dropped. Queued proposals still go ahead.
     pub fn pause(&self) -> Pause {
         self.pauses.fetch_add(1, Ordering::SeqCst);
         Pause(self.pauses.clone())
     }
 
-    /// Stamps, proposes and returns what applying answered. Dropping the future before that leaves it
-    /// open whether the command is done; `kept` lasts until that is decided.
+    /// Stamps and proposes a command, and returns the outcome of applying it. If the future is dropped earlier, the
+    /// command may or may not be applied; `kept` lives until that is decided.
     pub async fn propose(&self, body: Body, kept: Option<Kept>) -> Result<Outcome, ProposeError> {
         if self.pauses.load(Ordering::SeqCst) > 0 {
             return Err(ProposeError::Unavailable(
@@ -130,7 +131,7 @@ where
     W: Fn(Batch) -> F,
     F: Future<Output = Result<Vec<Outcome>, ProposeError>>,
 {
-    // Encoded, but there was no room in the entry before.
+    // Encoded commands that did not fit into the previous entry.
     let mut waiting = VecDeque::new();
     loop {
         if waiting.is_empty() {
@@ -170,13 +171,14 @@ where
     }
 }
 
-/// Who gets the outcome, and what lasts until then.
+/// The channel for a proposal's outcome, and the guard that lives until then.
 struct Answer {
     reply: oneshot::Sender<Result<Outcome, ProposeError>>,
     kept: Option<Kept>,
 }
 
-/// Puts the time into a proposal and encodes it; `None` if nobody waits for it any more.
+/// Stamps a proposal with the time and encodes it. Returns `None` if it is dropped, for example because its proposer
+/// has given up.
 fn stamp(proposal: Proposal, clock: &Clock) -> Option<(Vec<u8>, Answer)> {
     let Proposal { body, kept, reply } = proposal;
     if reply.is_closed() {
@@ -187,13 +189,13 @@ fn stamp(proposal: Proposal, clock: &Clock) -> Option<(Vec<u8>, Answer)> {
         Ok(command) => format!("the command is {} bytes long; the limit is {COMMAND_MAX}", command.len()),
         Err(error) => error.to_string(),
     };
-    // The proposer may have gone meanwhile; then nobody needs to know.
+    // The proposer may have given up.
     let _ = reply.send(Err(ProposeError::Unavailable(too_long)));
     None
 }
 
 fn deliver(written: Result<Vec<Outcome>, ProposeError>, answers: Vec<Answer>) {
-    // A proposer that has given up is not waiting; there is nobody to tell.
+    // Sending fails if a proposer has given up, which is harmless.
     match written {
         Ok(outcomes) => {
             for (outcome, Answer { reply, kept }) in outcomes.into_iter().zip(answers) {
@@ -220,13 +222,13 @@ mod tests {
 
     use super::*;
 
-    /// Says when it is dropped.
+    /// A guard, and a receiver that closes when the guard is dropped.
     fn kept() -> (Option<Kept>, watch::Receiver<()>) {
         let (sender, receiver) = watch::channel(());
         (Some(Box::new(sender)), receiver)
     }
 
-    /// Each batch is applied when it gets a permit, and `begun` says that one waits for it.
+    /// Each batch is applied when it gets a permit. `begun` reports that a batch is waiting for one.
     fn batcher(permits: Arc<Semaphore>, begun: watch::Sender<usize>) -> Batcher {
         let write = move |batch: Batch| {
             let permits = permits.clone();
@@ -251,7 +253,7 @@ mod tests {
             assert!(proposal.as_mut().poll(&mut context).is_pending());
             begun.wait_for(|count| *count == 1).await.unwrap();
         }
-        // Still in the queue when its proposer gives up: it is never proposed.
+        // A command that is still queued when its proposer gives up is never proposed.
         let (second, mut of_second) = kept();
         {
             let mut proposal = pin!(batcher.propose(Body::CheckState, second));

@@ -1,4 +1,5 @@
-//! Which changes of the membership are allowed, and what they consist of. Pure; `membership.rs` acts.
+//! Decides which membership changes are allowed, and which steps they need. This module is pure; `membership.rs`
+//! performs the steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +9,7 @@ use dfs_proto::{ErrorKind, WireError};
 use super::node::Standing;
 use super::types::Member;
 
-/// What an administrator wants.
+/// A membership change that an administrator requests.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Change {
     Add { id: u64, member: Member },
@@ -17,7 +18,7 @@ pub enum Change {
 }
 
 impl Change {
-    /// For people: what runs, or what is in the way.
+    /// A description of the change for status and error messages.
     pub fn words(&self) -> String {
         match self {
             Change::Add { member, .. } => format!("adding {}", member.name),
@@ -27,33 +28,33 @@ impl Change {
     }
 }
 
-/// What has to be done, in this order.
+/// The steps of a change, in order.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Steps {
-    /// This node is to go: another one has to lead first, and does the rest.
+    /// This node is being removed, so it must first transfer the leadership. The new leader performs the other steps.
     pub hand_over: bool,
-    /// Receives the log until it has nearly all of it.
+    /// A learner to add. It receives the log until it has nearly caught up.
     pub learn: Option<(u64, Member)>,
-    /// The voters from then on; `None` leaves them.
+    /// The new voters; `None` leaves them unchanged.
     pub voters: Option<BTreeSet<u64>>,
-    /// A learner that goes.
+    /// A learner to remove.
     pub forget: Option<u64>,
-    /// A number that is used up.
+    /// An ID to retire.
     pub retire: Option<u64>,
 }
 
-/// What is known when a change is asked for.
+/// The state of the group when a change is requested.
 pub struct Picture<'a> {
     pub standing: &'a Standing,
-    /// Every number ever used, and whether it is used up.
+    /// Every ID that was ever used, and whether it is retired.
     pub used: &'a BTreeMap<u64, bool>,
     pub reachable: &'a dyn Fn(u64) -> bool,
 }
 
-/// The steps of a change, from wherever an earlier attempt at it may have left the group; none if it is done.
+/// The remaining steps of a change, which an earlier attempt may have begun. There are none if the change is complete.
 ///
 /// # Errors
-/// `InvalidArgument` for what may not be done; `Unavailable` while another change is being brought to its end.
+/// `InvalidArgument` if the change is not allowed; `Unavailable` while another change is being completed.
 pub fn plan(change: &Change, picture: &Picture<'_>) -> Result<Steps, WireError> {
     let standing = picture.standing;
     let [voters] = &standing.voters[..] else {
@@ -98,7 +99,7 @@ fn refuse<T>(text: impl Into<String>) -> Result<T, WireError> {
     Err(WireError::new(ErrorKind::InvalidArgument, text))
 }
 
-/// `gone` is whose place it takes: the same machine, perhaps, with a new disk and the same addresses.
+/// `gone` is the member that the new one replaces. It may be the same machine, with a new disk and the same addresses.
 fn check_newcomer(id: u64, member: &Member, gone: Option<u64>, picture: &Picture<'_>) -> Result<(), WireError> {
     let members = &picture.standing.members;
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
@@ -140,7 +141,8 @@ fn check_newcomer(id: u64, member: &Member, gone: Option<u64>, picture: &Picture
     Ok(())
 }
 
-/// The group must be able to decide the change, and anything after it, with those that answer now.
+/// The members that are reachable now must be a majority of the new voters, so that the group can commit the change and
+/// continue afterwards.
 fn check_majority(next: &BTreeSet<u64>, steps: &Steps, picture: &Picture<'_>) -> Result<(), WireError> {
     if next.is_empty() {
         return refuse("the last voting namenode cannot be removed");
@@ -182,7 +184,7 @@ mod tests {
         }
     }
 
-    /// The steps in a group where `dead` do not answer and the numbers of `retired` are used up.
+    /// The steps in a group in which `dead` do not answer and the IDs in `retired` are retired.
     fn steps(change: &Change, standing: &Standing, dead: &[u64], retired: &[u64]) -> Result<Steps, ErrorKind> {
         let mut used: BTreeMap<u64, bool> = standing.members.keys().map(|id| (*id, false)).collect();
         used.extend(retired.iter().map(|id| (*id, true)));
@@ -206,7 +208,7 @@ mod tests {
         assert_eq!(steps(&add(4), &learner, &[], &[]), steps(&add(4), &standing(&[1, 2, 3], &[]), &[], &[]));
         assert_eq!(steps(&add(4), &standing(&[1, 2, 3, 4], &[]), &[], &[]), Ok(Steps::default()));
         assert_eq!(steps(&Change::Remove { id: 4 }, &standing(&[1, 2, 3], &[]), &[], &[4]), Ok(Steps::default()));
-        // The voters were changed, and the leader died before the number was retired.
+        // The voters were changed, and the leader died before the ID was retired.
         let used = BTreeMap::from([(4, false)]);
         let standing = standing(&[1, 2, 3], &[]);
         let picture = Picture { standing: &standing, used: &used, reachable: &|_| true };
@@ -250,11 +252,11 @@ mod tests {
     #[test]
     fn whoever_is_left_must_have_a_majority_that_answers() {
         let three = standing(&[1, 2, 3], &[]);
-        // Two of two would have to answer, and one does.
+        // The new group would need both of its two members, and only one answers.
         assert_eq!(steps(&Change::Remove { id: 2 }, &three, &[3], &[]), INVALID);
-        // The dead one itself may go.
+        // The dead member itself can be removed.
         assert_eq!(steps(&Change::Remove { id: 3 }, &three, &[3], &[]).unwrap().voters, Some([1, 2].into()));
-        // Three of four would have to answer: with one dead, three do.
+        // The new group needs three of its four members, and three answer.
         assert!(steps(&add(4), &three, &[3], &[]).is_ok());
         assert_eq!(steps(&add(4), &three, &[2, 3], &[]), INVALID);
         let replace = Change::Replace { old: 3, id: 4, member: member(4) };

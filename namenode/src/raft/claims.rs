@@ -20,7 +20,7 @@ use crate::leader::Refusals;
 
 pub struct Claims {
     node: u64,
-    /// Drawn at the start of the process.
+    /// A random number chosen when the process starts.
     boot: u64,
     links: Links,
     metrics: watch::Receiver<Metrics>,

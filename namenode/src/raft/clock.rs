@@ -1,7 +1,7 @@
-//! The cluster's time: it never goes back and never stands still, whichever namenode leads.
+//! Cluster time, which never goes backwards and never stops, whichever namenode leads.
 //!
-//! A timestamp that has been applied cannot be taken back, so a wrong clock is best not followed at all. The machine's
-//! clock is checked against the clocks of the datanodes, which every heartbeat carries.
+//! An applied timestamp cannot be undone, so the leader must not follow a wrong clock. It checks the machine's clock
+//! against those of the datanodes, which every heartbeat carries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 /// Clocks that differ by no more than this agree. It is far above the latency of a heartbeat.
 const TOLERANCE: Duration = Duration::from_secs(30);
-/// Datanodes whose clocks are compared.
+/// The most datanodes whose clocks are compared.
 const WITNESSES_MAX: usize = 15;
 /// How long a datanode's clock counts after its last heartbeat.
 const WITNESS_LIFE: Duration = Duration::from_secs(60);
@@ -91,20 +91,20 @@ impl Clock {
         self.0.lock().witnesses.values().any(|(_, then)| Moment::now().since(*then) < WITNESS_LIFE)
     }
 
-    /// Takes note of a time that has been applied.
+    /// Records a time that has been applied.
     pub fn observe(&self, time: Timestamp) {
         self.0.lock().advance(since_1970(time), Moment::now());
     }
 
-    /// Takes note of the time in a datanode's heartbeat.
+    /// Records the time in a datanode's heartbeat.
     pub fn witness(&self, node: NodeId, time: Timestamp) {
         self.0.lock().witness(node, since_1970(time), Moment::now());
     }
 }
 
-/// The machine's clock as it is, for comparing it with others'.
+/// The machine's uncorrected clock, for comparison with other clocks.
 pub fn machine_time() -> Timestamp {
-    // A clock before 1970 is a broken one; what was observed then decides.
+    // A clock before 1970 is broken, and the last applied time then decides.
     timestamp(dfs_rpc::since_1970())
 }
 

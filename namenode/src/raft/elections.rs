@@ -1,12 +1,16 @@
 //! A second election timer, beside openraft's own.
 //!
-//! openraft 0.9 draws a node's election timeout once, when it starts, so two nodes with nearly the same
-//! one split the vote again and again. A node that has lost an election because its log was shorter
-//! waits two `election_timeout_max` longer each time until it has stood again, however long its log is
-//! by then. And two candidates that met in one term, one with the longer log and one with the higher
-//! id, refuse each other. When leaders are lost one after the other, that adds up to many seconds. So
-//! each node also counts by itself how long it has heard from no leader, with a new draw each time, and
-//! starts an election when a majority of the voters agrees: see `prevote`.
+//! The timer of openraft 0.9 has three problems:
+//!
+//! * It chooses a node's election timeout once, at the start, so two nodes with nearly the same timeout split the vote
+//!   repeatedly.
+//! * A node that has lost an election because its log was shorter waits an extra two `election_timeout_max` each time
+//!   until it starts another election, even if its log has caught up.
+//! * Two candidates in one term refuse each other if one has the longer log and the other has the higher ID.
+//!
+//! When several leaders fail in a row, these delays add up to many seconds. So each node also measures how long it has
+//! heard from no leader, with a new random timeout each time. It starts an election if a majority of the voters agrees;
+//! see `prevote`.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -24,14 +28,15 @@ use super::node::Standing;
 use super::prevote;
 use super::types::{LogId, Raft, Vote, VoteResponse};
 
-/// How often the time is looked at.
+/// How often the timer is checked.
 const TICK: Duration = Duration::from_millis(20);
 /// The same while no election can become due before the next check, and the disk is idle.
 const IDLE_TICK: Duration = Duration::from_millis(100);
-/// Pause before standing again after meeting a candidate with a log that is no longer than ours.
+/// The pause before another election, after meeting a candidate whose log is no longer than this node's.
 const AGAIN: Range<Duration> = Duration::from_millis(50)..Duration::from_millis(250);
 
-/// The bounds of openraft's own timer; `max` is also the lease of a leader that was heard, every `heartbeat` at least.
+/// The bounds of openraft's own timer. `max` is also how long a follower refuses votes after hearing from a leader,
+/// which sends at least every `heartbeat`.
 #[derive(Clone, Copy, Debug)]
 pub struct Timeouts {
     pub heartbeat: Duration,
@@ -39,7 +44,7 @@ pub struct Timeouts {
     pub max: Duration,
 }
 
-/// What this node has heard from the others that bears on standing for election.
+/// Tracks the messages from other nodes that decide when this node starts an election.
 #[derive(Clone)]
 pub struct Ear {
     heard: Arc<Mutex<Heard>>,
@@ -51,9 +56,9 @@ pub struct Ear {
 
 struct Heard {
     timeouts: Timeouts,
-    /// When to stand if nothing is heard until then.
+    /// When to start an election if no leader is heard until then.
     stand_at: Instant,
-    /// A leader that was heard counts on this node until then.
+    /// Until this time, a leader may rely on this node not to vote for another.
     promised_until: Instant,
     /// When an append was last accepted.
     appended: Option<Instant>,
@@ -70,14 +75,14 @@ impl Ear {
         ear
     }
 
-    /// A leader was heard: its lease has to run out first.
+    /// Records a message from a leader. No election starts until its lease has expired.
     pub fn leader(&self, now: Instant) {
         self.any.send_if_modified(|any| !std::mem::replace(any, true));
         self.put_off(now);
     }
 
-    /// Has Raft handle an append. No election starts between the moment at which Raft accepts it and the moment at
-    /// which the promise is noted here: the leader takes its lease from the answer.
+    /// Has Raft handle an append. No election can start between Raft's acceptance and the recording of the promise
+    /// here, because the leader derives its lease from the reply.
     pub async fn append<T>(&self, append: impl Future<Output = T>, is_accepted: impl FnOnce(&T) -> bool) -> T {
         let _turn = self.turn.read().await;
         let answer = append.await;
@@ -89,7 +94,7 @@ impl Ear {
         answer
     }
 
-    /// Runs `elect`, unless a leader may count on this node. Raft itself does not check that.
+    /// Runs `elect`, unless a leader's lease may depend on this node. Raft itself does not check that.
     pub async fn stand<T>(&self, elect: impl Future<Output = T>) -> Option<T> {
         let _turn = self.turn.try_write().ok()?;
         if self.is_promised(Instant::now()) { None } else { Some(elect.await) }
@@ -115,7 +120,7 @@ impl Ear {
         self.heard.lock().has_lost_leader
     }
 
-    /// Does what a leader has asked for. Raft hears nobody meanwhile, and the leader is there.
+    /// Runs work that a leader has requested. Raft receives no messages meanwhile, so the leader counts as heard.
     pub async fn at_work<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = std::pin::pin!(work);
         loop {
@@ -127,7 +132,7 @@ impl Ear {
         }
     }
 
-    /// Whether a leader has been heard since this node was started. What its log says of one before that is history.
+    /// Whether a leader has been heard since this node started. A leader that only the log names may be out of date.
     pub fn any_leader(&self) -> watch::Receiver<bool> {
         self.any.subscribe()
     }
@@ -136,14 +141,14 @@ impl Ear {
         let mut heard = self.heard.lock();
         heard.promised_until = now + heard.timeouts.max;
         heard.has_lost_leader = false;
-        // Another one may have heard it up to a heartbeat later, and gives no vote before its own promise is over. The
-        // range is many times what a vote takes, so two seldom stand at once. openraft by itself would wait from `min`
-        // to `max` once more, drawn once for good.
+        // Another follower may have heard the leader up to a heartbeat later, and grants no vote until its own promise
+        // expires. The range is many times the duration of a vote, so two nodes rarely start elections at once.
+        // openraft alone would wait for a further fixed time between `min` and `max`.
         heard.stand_at = now + heard.timeouts.max + draw(heard.timeouts.heartbeat..2 * heard.timeouts.heartbeat);
     }
 
-    /// This node's disk has been at one write for so long. Raft waits for it and hears nobody meanwhile: a leader may
-    /// well be there, and has to be heard first.
+    /// Reports that one write to this node's disk has `lasted` this long. Raft waits for the write and receives no
+    /// messages meanwhile, so a working leader must get the chance to be heard first.
     fn disk_was_busy(&self, lasted: Duration, now: Instant) {
         let min = self.heard.lock().timeouts.min;
         if lasted >= min {
@@ -151,18 +156,18 @@ impl Ear {
         }
     }
 
-    /// Whether a leader may count on this node.
+    /// Whether a leader's lease may depend on this node.
     fn is_promised(&self, now: Instant) -> bool {
         now < self.heard.lock().promised_until
     }
 
-    /// This node stands, or has given its vote away: either may succeed if it gets the time.
+    /// This node has become a candidate or has voted for one. Gives that election time to succeed.
     pub fn election(&self, now: Instant) {
         let mut heard = self.heard.lock();
         heard.stand_at = heard.stand_at.max(now + draw(heard.timeouts.min..heard.timeouts.max));
     }
 
-    /// What a voter answered to this node as the candidate `vote` with the log up to `last`.
+    /// Handles a voter's response to this node's candidacy `vote`, made with a log that ends at `last`.
     pub fn answer(&self, vote: &Vote, last: Option<LogId>, response: &VoteResponse, now: Instant) {
         let mut heard = self.heard.lock();
         if response.last_log_id <= last && response.vote > *vote {
@@ -172,7 +177,7 @@ impl Ear {
     }
 
     /// The pause before the timer's next check. It ends when an election is due, so nodes with aligned timers still
-    /// stand at the different times that they have drawn.
+    /// start elections at their different random times.
     fn pause(&self, is_idle: bool, now: Instant) -> Duration {
         let heard = self.heard.lock();
         // `stand_at` never moves before `promised_until`. A write that counts in `disk_was_busy` spans a check.
@@ -183,7 +188,7 @@ impl Ear {
         }
     }
 
-    /// Whether it is time to stand; then the next time is set.
+    /// Whether it is time to start an election. If so, schedules the next one.
     fn is_due(&self, now: Instant) -> bool {
         let due = now >= self.heard.lock().stand_at;
         if due {
@@ -209,7 +214,7 @@ pub async fn run(raft: Raft, ear: Ear, disk: Disk, links: Links, mut standing: w
         }
         let (leads, alone, node) = {
             let current = standing.borrow_and_update();
-            // Nobody else could lead, and nobody could hear us.
+            // No other node could lead, or would listen to this one.
             let alone = current.members.len() <= 1 || !current.members.contains_key(&current.node);
             (current.leads(), alone, current.node)
         };

@@ -1,8 +1,8 @@
-//! Handing the lead over to a chosen namenode. `CONSISTENCY.md`, section 11.2, is the argument.
+//! Leadership transfer to a chosen namenode. `CONSISTENCY.md`, section 11.2, explains why it is safe.
 //!
-//! openraft 0.9 has no such step. It is made of ones that are safe by themselves: the leader takes no more proposals,
-//! waits until the successor has the whole log, sends nothing until everybody's promise to it has run out, and then
-//! asks the successor to stand.
+//! openraft 0.9 has no leadership transfer, so this module builds it from steps that are each safe. The leader stops
+//! accepting proposals, and waits until the successor has the whole log. It then sends nothing until no follower's
+//! promise to it is in force, and asks the successor to start an election.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -16,18 +16,19 @@ use super::network::{RaftReply, RaftRequest};
 use super::node::{Consensus, Standing};
 use super::types::Raft;
 
-/// How long the successor may take to get what it still lacks of the log.
+/// How long the successor may take to receive the rest of the log.
 const CATCH_UP: Duration = Duration::from_secs(3);
-/// How often conditions are looked at.
+/// How often the conditions are checked.
 const TICK: Duration = Duration::from_millis(10);
-/// Added to the promise: clocks tick in milliseconds, and an append may have been on its way.
+/// Added to the wait for the followers' promises, because clocks tick in milliseconds and an append may have been in
+/// flight.
 const MARGIN: Duration = Duration::from_millis(20);
-/// For one request to stand; then it is sent again.
+/// The timeout of one request to start an election. The request is then repeated.
 const STAND: Duration = Duration::from_millis(200);
-/// How long the election may take before the old leader goes on leading.
+/// How long the election may take before the old leader resumes.
 const ELECTION: Duration = Duration::from_millis(1500);
 
-/// Through it go all appends of this node. Closed while the lead is handed over.
+/// All appends of this node pass through the gate, which is closed during a leadership transfer.
 #[derive(Clone, Default)]
 pub struct Gate(Arc<GateState>);
 
@@ -37,18 +38,18 @@ struct GateState {
     under_way: AtomicUsize,
 }
 
-/// One append under way.
+/// One append in flight.
 pub struct Passage(Arc<GateState>);
 
 impl Gate {
     pub fn enter(&self) -> Option<Passage> {
-        // Counted first: whoever closes the gate and then sees nobody under way is right.
+        // Count first, so that a task that closes the gate and then sees a count of zero can rely on it.
         self.0.under_way.fetch_add(1, Ordering::SeqCst);
         let passage = Passage(self.0.clone());
         (!self.0.closed.load(Ordering::SeqCst)).then_some(passage)
     }
 
-    /// Until the returned guard is dropped nothing passes.
+    /// Blocks all appends until the returned guard is dropped.
     fn close(&self) -> Closed {
         self.0.closed.store(true, Ordering::SeqCst);
         Closed(self.0.clone())
@@ -75,7 +76,7 @@ impl Drop for Closed {
     }
 }
 
-/// Who is to lead next: `to`, or the reachable voter with most of the log.
+/// The next leader: `to`, or the reachable voter with the longest log.
 pub fn successor(standing: &Standing, to: Option<u64>, reachable: impl Fn(u64) -> bool) -> Result<u64, WireError> {
     let refuse = |text: String| Err(WireError::new(ErrorKind::InvalidArgument, text));
     let others = |id: &u64| *id != standing.node && standing.voters.iter().all(|set| set.contains(id));
@@ -94,7 +95,7 @@ pub fn successor(standing: &Standing, to: Option<u64>, reachable: impl Fn(u64) -
     }
 }
 
-/// While it lives, this leader sends no heartbeats of its own accord.
+/// A guard that turns off this leader's periodic heartbeats.
 struct Silence(Raft);
 
 impl Silence {
@@ -111,12 +112,12 @@ impl Drop for Silence {
 }
 
 impl Consensus {
-    /// Has another namenode elected; returns which one leads then. Everything that was proposed before is done.
-    /// Writes wait for about `election_timeout_max` meanwhile.
+    /// Transfers the leadership, and returns the new leader. All earlier proposals complete first. Writes wait for
+    /// about `election_timeout_max` during the transfer.
     ///
     /// # Errors
-    /// `NotLeader`; `InvalidArgument` if there is nobody to hand over to; `Unavailable` if it did not succeed, and
-    /// then this node goes on leading.
+    /// `NotLeader`; `InvalidArgument` if there is no suitable successor; `Unavailable` if the transfer fails, in which
+    /// case this node remains the leader.
     pub async fn hand_over(&self, to: Option<u64>) -> Result<u64, WireError> {
         let standing = self.standing();
         if !standing.leads() {
@@ -145,7 +146,7 @@ impl Consensus {
             return failed("the successor did not catch up in time");
         }
         let closed = self.gate.close();
-        // Heartbeats would only be turned away at the gate.
+        // The gate would only refuse the heartbeats.
         let silence = Silence::keep(&self.raft);
         let promise_over = Instant::now() + self.promise + MARGIN;
         loop {
@@ -173,7 +174,7 @@ impl Consensus {
         failed("the successor was not elected")
     }
 
-    /// Waits until the standing satisfies `condition`; whether it did by the deadline.
+    /// Waits until the Raft status satisfies `condition`, and returns whether it did before the deadline.
     pub(super) async fn comes_true(&self, deadline: Duration, condition: impl Fn(&Standing) -> bool) -> bool {
         let came = tokio::time::timeout(deadline, async {
             while !condition(&self.standing()) {
@@ -214,7 +215,7 @@ mod tests {
         for (to, alive) in [(4, true), (9, true), (2, false)] {
             assert!(successor(&standing(), Some(to), |_| alive).is_err(), "{to}");
         }
-        // While the membership changes, only who votes in both groups may.
+        // In a joint configuration, the successor must be a voter in both sets.
         let joint = Standing { voters: vec![BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 3, 4])], ..standing() };
         assert_eq!(successor(&joint, None, |_| true), Ok(3));
         assert!(successor(&joint, Some(2), |_| true).is_err());

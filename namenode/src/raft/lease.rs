@@ -1,10 +1,10 @@
-//! The leader's lease: reads without a round to the followers.
+//! The leader lease, which allows reads without a round trip to the followers.
 //!
-//! A follower that has accepted an append of the leader grants no vote for `election_timeout_max` from
-//! then on (openraft's own rule, kept over a restart by `RaftServer`). So for a shorter time, counted
-//! from when the *request* was sent, a majority of such followers means that nobody else can have been
-//! elected, and that whatever was acknowledged so far was acknowledged by this leader, whose state
-//! holds it. Source: Ongaro, "Consensus: Bridging Theory and Practice", section 6.4.1.
+//! A follower that has accepted an append grants no vote for the next `election_timeout_max`. That is openraft's own
+//! rule, and `RaftServer` upholds it across a restart. The lease is a shorter time, counted from when the *request* was
+//! sent. While a majority of such followers exists, no other leader can have been elected. Every change so far was then
+//! acknowledged by this leader, and is in its state. Source: Ongaro, "Consensus: Bridging Theory and Practice", section
+//! 6.4.1.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 use super::types::Vote;
 
-/// What this node knows of the votes of others. Cheap to clone.
+/// What this node knows about the other nodes' votes. Cheap to clone.
 #[derive(Clone)]
 pub struct Lease {
     duration: Duration,
@@ -33,7 +33,8 @@ struct Votes {
 }
 
 impl Lease {
-    /// `promise` is how long a follower refuses votes. Half of it is used: no two clocks differ by that.
+    /// `promise` is how long a follower refuses votes. The lease lasts half as long, which exceeds any difference in
+    /// clock rates.
     pub fn new(promise: Duration) -> Lease {
         Lease { duration: promise / 2, votes: Arc::default() }
     }
@@ -52,8 +53,8 @@ impl Lease {
         *latest = sent.max(*latest);
     }
 
-    /// This node is about to tell a candidate that it has its vote. A leader may grant one: its own
-    /// promise binds only its followers.
+    /// Records that this node is about to grant its vote to a candidate. A leader may grant a vote, because only its
+    /// followers have promised not to.
     pub fn granted(&self, vote: Vote) {
         let mut votes = self.votes.lock();
         if votes.highest.is_none_or(|highest| highest < vote) {
@@ -67,9 +68,8 @@ impl Lease {
         self.votes.lock().ends.map_or(Duration::ZERO, |ends| ends.since(now))
     }
 
-    /// For how long from `now` on nobody but node `me`, leading in `term`, can have been elected; zero if
-    /// somebody may have been already. `voters` are the sets of which each must have a majority: one, or
-    /// two while the membership changes.
+    /// For how long from `now` no node other than `me`, which leads in `term`, can be elected. Zero if another may have
+    /// been elected already. `voters` are the sets that each need a majority: one, or two during a membership change.
     pub fn remaining(&self, me: u64, term: u64, voters: &[BTreeSet<u64>], now: Moment) -> Duration {
         let mut votes = self.votes.lock();
         let leads = |vote: &Vote| vote.leader_id().term == term && vote.leader_id().node_id == me;
@@ -161,7 +161,7 @@ mod tests {
         let lease = Lease::new(PROMISE);
         lease.accepted(vote(5, 1), 2, at(0));
         lease.accepted(vote(7, 1), 3, at(1));
-        // What was read into the state for term 5 may lack what a leader of term 6 acknowledged.
+        // The state that was read for term 5 may lack changes that a leader of term 6 acknowledged.
         assert!(!holds(&lease, 1, 5, &three(), at(2)));
         assert!(holds(&lease, 1, 7, &three(), at(2)));
         lease.accepted(vote(5, 1), 2, at(3));

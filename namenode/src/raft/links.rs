@@ -1,8 +1,8 @@
-//! Standing connections to the other namenodes.
+//! Persistent connections to the other namenodes.
 //!
-//! Raft's calls have deadlines of a heartbeat; dialling takes longer than that, and a call that is given
-//! up half way must not take the dial with it. So a task per peer keeps a connection ready, and a call
-//! uses what is there or fails at once with "unreachable".
+//! Raft's calls time out after one heartbeat interval. Dialling takes longer, and must not be cancelled together with a
+//! call. So one task for each peer keeps a connection ready, and a call either uses it or fails at once as
+//! "unreachable".
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -21,19 +21,18 @@ use tracing::{debug, info, warn};
 /// Pause after a failed dial, doubled up to the second value.
 const PAUSE: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
-/// A dial to a peer that is down sends its packets ever more rarely; a fresh one finds it sooner once it
-/// is back.
+/// A dial to a peer that is down retransmits less and less often. A new dial reaches the peer sooner after it returns.
 const DIAL_DEADLINE: Duration = Duration::from_secs(1);
-/// How often a standing connection is looked at.
+/// How often an open connection is checked.
 const CHECK: Duration = Duration::from_millis(100);
-/// Calls in a row that went unanswered before the connection is replaced. A peer that was killed leaves
-/// a connection that looks alive until it idles out; dialling anew finds the restarted peer at once.
+/// The connection is replaced after this many unanswered calls in a row. A killed peer leaves a connection that looks
+/// alive until its idle timeout, while a new dial finds the restarted peer at once.
 const SILENCES_MAX: u32 = 4;
 
 /// One peer's connection.
 pub struct Link {
     node: u64,
-    /// Where it may be, tried in turn; whoever answers there has to prove that it is this node.
+    /// The peer's possible addresses, tried in turn. The process that answers must prove that it is this peer.
     addrs: Mutex<Vec<SocketAddr>>,
     connection: Mutex<Option<Connection>>,
     /// Calls in a row without an answer.
@@ -135,7 +134,7 @@ impl Link {
     }
 }
 
-/// A call under way.
+/// A call in progress.
 pub struct Attempt {
     link: Arc<Link>,
     answered: bool,
@@ -162,9 +161,9 @@ pub struct Links(Arc<Inner>);
 
 struct Inner {
     endpoint: Endpoint,
-    /// No link leads to this node itself.
+    /// This node's ID, which gets no link.
     me: u64,
-    /// Where the configuration says others are: the first contact, and a second try for members.
+    /// The peers' configured addresses. They serve for the first contact, and as a fallback for members.
     configured: BTreeMap<u64, SocketAddr>,
     shutdown: CancellationToken,
     links: Mutex<BTreeMap<u64, (Arc<Link>, CancellationToken)>>,
@@ -188,7 +187,7 @@ impl Links {
         links
     }
 
-    /// The link to a node, made if there is none. `addr` is where the membership says it is.
+    /// The link to a node, which is created if necessary. `addr` is its address in the membership.
     pub fn reach(&self, node: u64, addr: Option<SocketAddr>) -> Option<Arc<Link>> {
         let inner = &self.0;
         if node == inner.me {
@@ -198,7 +197,7 @@ impl Links {
         addrs.dedup();
         let mut links = inner.links.lock();
         if let Some((link, _)) = links.get(&node) {
-            // Whoever does not know the address leaves what is known.
+            // A caller without an address leaves the known ones unchanged.
             if addr.is_some() {
                 *link.addrs.lock() = addrs;
             }
@@ -250,7 +249,7 @@ impl Links {
         self.0.links.lock().get(&node).map(|(link, _)| link.clone())
     }
 
-    /// Every node there is a link to.
+    /// The nodes that have a link.
     pub fn nodes(&self) -> Vec<u64> {
         self.0.links.lock().keys().copied().collect()
     }

@@ -1,4 +1,4 @@
-//! The Raft log as openraft wants it, over `store::log`.
+//! Implements openraft's log storage on top of `store::log`.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -22,14 +22,14 @@ use crate::store::StoreError;
 use crate::store::log::{LogChange, LogDb, Mark};
 use crate::store::log_writer::{Busy, LogWriter};
 
-/// Bytes of entries that one append to a follower carries: with its envelope it stays far below
+/// The most bytes of entries in one append to a follower. With its envelope, the append stays far below
 /// `limits::RAFT_FRAME_MAX`, and arrives within a heartbeat interval.
 const PAYLOAD_BYTES_MAX: usize = 1 << 20;
-/// Bytes of recent entries kept in memory. What is applied or sent to followers is nearly always among
+/// The bytes of recent entries that are cached in memory. Nearly all entries that are applied or replicated are among
 /// them, so neither waits for the database.
 const RECENT_BYTES_MAX: usize = 16 << 20;
 
-/// Bytes of entries that are looked at together at the start.
+/// The bytes of entries that the check at startup reads at a time.
 const CHECK_BYTES: usize = 4 << 20;
 
 /// Cheap to clone; clones share the log.
@@ -40,9 +40,9 @@ pub struct LogStore {
     writer: LogWriter,
     recent: Arc<Mutex<Recent>>,
     disk: Disk,
-    /// What is known to be committed and not written down yet: the next entries take it along.
+    /// A committed log ID that is not persisted yet. The next append writes it.
     committed: Arc<Mutex<Option<LogId>>>,
-    /// How far the state is that this log is kept for.
+    /// The applied position of the state that this log belongs to.
     applied: Option<watch::Receiver<AppliedMark>>,
 }
 
@@ -52,13 +52,13 @@ pub struct Durable {
     pub vote: Option<Vote>,
     /// The last entry, purged or not.
     pub last: Option<LogId>,
-    /// The last of the entries on their way to the disk that Raft may count already; `None` when all have arrived.
+    /// The last entry that Raft may already count although it is not on the disk yet; `None` if all entries are synced.
     pub ahead: Option<LogId>,
 }
 
 impl Durable {
-    /// As much of `committed` as follows from disks alone. While this node leads, Raft counts its entries before they
-    /// are on its disk; what is committed by that count may be told to nobody yet.
+    /// The part of `committed` that rests only on synced entries. While this node leads, Raft counts its entries before
+    /// they are synced, and a commit that depends on them must not be reported yet.
     pub fn certain(&self, committed: Option<LogId>) -> Option<LogId> {
         if self.ahead.is_some() { committed.min(self.last) } else { committed }
     }
@@ -69,7 +69,7 @@ impl Durable {
     }
 }
 
-/// Follows what is on the disk. Cheap to clone.
+/// Tracks what is on the disk. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Disk {
     durable: Arc<watch::Sender<Durable>>,
@@ -91,13 +91,12 @@ impl Disk {
         self.appended.load(Ordering::Relaxed)
     }
 
-    /// How long it has been at one write.
+    /// How long the current write has taken so far.
     pub fn busy(&self) -> Duration {
         self.busy.lasts()
     }
 
-    /// Returns when everything up to `last` is on the disk that Raft counted before it was; never, if it cannot be
-    /// brought there.
+    /// Waits until the entries up to `last` that Raft counted early are synced. Never returns if the write fails.
     pub async fn has(&self, last: LogId) {
         let certain = |durable: &Durable| durable.certain(Some(last)) == Some(last);
         if self.durable.subscribe().wait_for(certain).await.is_err() {
@@ -111,13 +110,13 @@ impl Disk {
     }
 }
 
-/// The newest entries, without a hole up to the end of the log. They are readable from here before they
-/// are on the disk, as openraft asks.
+/// The newest entries, without a gap up to the end of the log. As openraft requires, they are readable from here before
+/// they are synced.
 #[derive(Default)]
 struct Recent {
     entries: BTreeMap<u64, (Entry, usize)>,
     bytes: usize,
-    /// Entries up to this index are on the disk and may be forgotten here.
+    /// Entries up to this index are synced, and may be evicted.
     synced: u64,
 }
 
@@ -173,7 +172,7 @@ impl Recent {
 }
 
 impl LogStore {
-    /// `me` is this node's number.
+    /// `me` is this node's ID.
     pub fn open(me: u64, log: LogDb, fail: FailStop) -> Result<LogStore, StoreError> {
         let log = Arc::new(log);
         let writer = LogWriter::start(log.clone(), fail)?;
@@ -187,8 +186,8 @@ impl LogStore {
         Ok(store)
     }
 
-    /// Reads every entry: the log has no hole and begins where it was purged to. One with a hole would lead others to
-    /// believe that nothing was ever there.
+    /// Reads every entry, and checks that the log has no gap and begins where it was purged. A gap would make other
+    /// nodes believe that the missing entries never existed.
     fn check_whole(&self) -> Result<(), StoreError> {
         let mut next = self.purged()?.map_or(0, |purged| purged.index + 1);
         loop {
@@ -207,20 +206,20 @@ impl LogStore {
         }
     }
 
-    /// From now on Raft purges nothing that this state lacks.
+    /// From now on, Raft purges no entry that this state has not applied.
     pub fn kept_for(self, applied: watch::Receiver<AppliedMark>) -> LogStore {
         LogStore { applied: Some(applied), ..self }
     }
 
-    /// The last entry that is gone because the state has it.
+    /// The last entry that was purged.
     pub fn purged(&self) -> Result<Option<LogId>, StoreError> {
         let damaged = |error: StorageError| StoreError::Damaged(format!("cannot read the Raft log: {error}"));
         self.read_mark(Mark::Purged).map_err(damaged)
     }
 
-    /// Removes everything up to `last`, which the state has.
+    /// Removes all entries up to `last`, which the state must already include.
     pub async fn cut(&self, last: LogId) -> Result<(), StorageError> {
-        // The mark and the removal are one write: there is never a hole that no mark explains.
+        // The mark and the removal are one write, so the mark always explains the gap.
         let mark = LogChange::Mark(Mark::Purged, encode(&last)?);
         self.writer.write(vec![LogChange::Purge { to: last.index }, mark]).await.map_err(write_logs)?;
         self.recent.lock().purge(last.index);
@@ -232,7 +231,7 @@ impl LogStore {
         self.disk.now()
     }
 
-    /// This node's number.
+    /// This node's ID.
     pub fn node(&self) -> u64 {
         self.me
     }
@@ -241,8 +240,8 @@ impl LogStore {
         self.disk.clone()
     }
 
-    /// Whether these are entries that this node makes itself, as the leader that its vote on the disk says it is.
-    /// Nobody else can send entries of that leader, and whoever leads later has another vote.
+    /// Whether this node has created these entries itself, as the leader according to its persisted vote. No other node
+    /// can send entries of that leader, and a later leader has another vote.
     ///
     /// False until an entry of its term is on the disk. Otherwise `Durable::certain` could name an entry of an older
     /// term, which a majority of copies does not commit (figure 8 of the Raft paper).
@@ -254,15 +253,15 @@ impl LogStore {
         leader.node_id == self.me && durable.last.is_some_and(own) && entries.iter().all(|entry| own(entry.log_id))
     }
 
-    /// What this node remembers of the others.
+    /// The persisted records of the other nodes' progress.
     pub fn memories(&self) -> Result<BTreeMap<u64, Memory>, StoreError> {
         let damaged = |error: StorageError| StoreError::Damaged(format!("cannot read the Raft log: {error}"));
         Ok(self.read_mark(Mark::Peers).map_err(damaged)?.unwrap_or_default())
     }
 
-    /// Writes that down, some time: it is a second net, and the nodes tell it again.
+    /// Persists those records lazily. They are only a second safeguard, and the nodes repeat the information.
     pub fn remember(&self, memories: &BTreeMap<u64, Memory>) {
-        // A queue that is full holds newer memories soon.
+        // If the queue is full, a later call writes newer records.
         if let Ok(bytes) = codec::encode(memories) {
             self.writer.try_write_lazily(vec![LogChange::Mark(Mark::Peers, bytes)]);
         }
@@ -353,8 +352,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, StorageError> {
-        // openraft would have a node lead on in the term in which it led before it stopped. But followers may have
-        // entries of that term which never reached this disk, and others must not be made under their ids.
+        // openraft would let a restarted node keep leading in its old term. But followers may have entries of that term
+        // that never reached this disk, and the node must not create different entries with their IDs.
         let vote: Option<Vote> = self.read_mark(Mark::Vote)?;
         Ok(vote.map(|vote| match vote.leader_id() {
             leader if leader.node_id == self.me => Vote::new(leader.term, leader.node_id),
@@ -363,8 +362,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
-        // Only a hint at the next start, so it has no write of its own: what is committed and not known to be
-        // will be known again from the leader.
+        // The value is only a hint for the next start, so it gets no write of its own. After a crash, the node learns
+        // the commit index again from the leader.
         *self.committed.lock() = committed;
         Ok(())
     }
@@ -398,8 +397,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             changes.push(LogChange::Append { index: entry.log_id.index, entry: bytes });
             self.recent.lock().push(entry, size);
         }
-        // openraft waits for the callback before it sends the entries to the followers. A leader's own are sent while
-        // its disk is busy with them; what comes of counting them early waits for the disk (see `Durable::certain`).
+        // openraft waits for the callback before it sends the entries to the followers. A leader calls it early, so
+        // that replication overlaps its own sync. Any result of that early count waits for the sync; see
+        // `Durable::certain`.
         let (now, later) = if leads { (Some(callback), None) } else { (None, Some(callback)) };
         if leads {
             self.disk.change(|durable| durable.ahead = last);
@@ -435,8 +435,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn purge(&mut self, log_id: LogId) -> Result<(), StorageError> {
-        // openraft asks for this when it has ordered a snapshot to be installed, and not when it is. Whoever installs it
-        // cuts the log then. A crash before that leaves state and log as they were.
+        // openraft calls this when it has requested the installation of a snapshot, not when that is complete. The
+        // installation purges the log itself, so a crash before it leaves the state and the log unchanged.
         match &self.applied {
             Some(applied) if applied.borrow().last_applied < Some(log_id) => Ok(()),
             _ => self.cut(log_id).await,
@@ -468,7 +468,7 @@ mod tests {
     use super::*;
 
     const ME: u64 = 1;
-    /// For what happens at once unless it never does.
+    /// The timeout for events that happen at once or never.
     const DEADLINE: Duration = Duration::from_secs(10);
 
     fn id(term: u64, node: u64, index: u64) -> LogId {
@@ -483,7 +483,7 @@ mod tests {
         LogStore::open(ME, LogDb::open(dir.path()).unwrap(), FailStop::default()).unwrap()
     }
 
-    /// Keeps the disk busy until the answer is dropped.
+    /// Keeps the disk busy until the result is dropped.
     async fn hold(log: &LogStore) -> mpsc::Sender<()> {
         let (release, held) = mpsc::channel();
         let (begun, wait) = tokio::sync::oneshot::channel();
@@ -506,7 +506,7 @@ mod tests {
         let busy = hold(&log).await;
         let appended = log.blocking_append([entry(id(3, ME, 1)), entry(id(3, ME, 2))]);
         tokio::time::timeout(DEADLINE, appended).await.unwrap().unwrap();
-        // They can be sent on, but nothing may follow from them.
+        // The entries can be replicated, but nothing may depend on them yet.
         assert_eq!(log.limited_get_log_entries(1, 3).await.unwrap().len(), 2);
         let durable = log.durable();
         assert_eq!(durable.last, Some(id(3, ME, 0)));
@@ -523,7 +523,7 @@ mod tests {
     async fn what_others_send_counts_when_it_is_on_the_disk() {
         let dir = tempfile::tempdir().unwrap();
         let mut log = open(&dir);
-        // It led itself in term 2, and somebody else leads now; among the entries may be old ones of its own.
+        // This node led in term 2, and another one leads now. The entries may include old ones of its own.
         log.save_vote(&Vote::new_committed(2, ME)).await.unwrap();
         log.save_vote(&Vote::new_committed(3, 2)).await.unwrap();
         let busy = hold(&log).await;
@@ -592,7 +592,7 @@ mod tests {
             open(&dir).save_vote(&saved).await.unwrap();
             let mut log = open(&dir);
             assert_eq!(log.read_vote().await.unwrap(), Some(read));
-            // What it tells others of its disk is what it promised.
+            // What it reports about its disk is the vote that it saved.
             assert_eq!(log.durable().vote, Some(saved));
         }
     }

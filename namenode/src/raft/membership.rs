@@ -1,5 +1,5 @@
-//! Carrying out a change of the membership, step by step. Every step may be the last one that this leader takes:
-//! whoever leads next finds the group in a state from which `change::plan` goes on.
+//! Performs a membership change step by step. The leader may fail after any step, and `change::plan` lets the next
+//! leader continue from there.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,13 +18,13 @@ use super::node::{Consensus, ProposeError, write_error};
 use super::presence::Presence;
 use super::types::Member;
 
-/// For one entry that changes the membership. Without a majority it cannot succeed.
+/// The deadline for one membership entry, which cannot commit without a majority.
 const DEADLINE: Duration = Duration::from_secs(10);
-/// A newcomer may need a snapshot of everything first; it is given up when it does not come nearer for so long.
+/// A new member may first need a full snapshot. The change fails if the member makes no progress for this long.
 const STALL: Duration = Duration::from_secs(30);
-/// How often its progress is looked at.
+/// How often its progress is checked.
 const TICK: Duration = Duration::from_millis(50);
-/// Entries that a newcomer may lack when it begins to vote: what is on its way under load.
+/// How many entries a new member may lack when it becomes a voter. Under load, that many are in flight.
 const LAG_MAX: u64 = 64;
 /// For the first contact with a new namenode, which may still be creating its database on a busy disk. The refusal must
 /// come before `group::PATIENCE` ends.
@@ -42,10 +42,10 @@ impl Consensus {
         network::call(&self.links, node, request, within).await
     }
 
-    /// Reaches a namenode that may not be a member yet, and returns what it says of itself.
+    /// Contacts a namenode that may not be a member yet, and returns its presence.
     ///
     /// # Errors
-    /// `InvalidArgument` if nobody with that number's certificate answers there.
+    /// `InvalidArgument` if no process with that ID's certificate answers at the address.
     pub async fn contact(&self, node: u64, member: &Member) -> Result<Presence, WireError> {
         self.links.reach(node, member.raft_addr);
         let deadline = Instant::now() + FIRST_CONTACT;
@@ -67,8 +67,8 @@ impl Consensus {
         }
     }
 
-    /// Has `node` receive the log, and returns when it has nearly all of it. `progress` hears how many entries it
-    /// lacks.
+    /// Adds `node` as a learner, and returns when it has nearly the whole log. `progress` receives the number of
+    /// entries that it lacks.
     pub async fn teach(&self, node: u64, member: Member, progress: impl Fn(u64)) -> Result<(), WireError> {
         if !self.standing().members.contains_key(&node) {
             self.change(ChangeMembers::AddNodes([(node, member)].into())).await?;
@@ -99,31 +99,31 @@ impl Consensus {
         }
     }
 
-    /// Makes `voters` the voting members, through a joint majority. Who voted before and does not any more is no
-    /// member any more.
+    /// Makes `voters` the voting members, through a joint configuration. Former voters that are not among them leave
+    /// the group.
     pub async fn set_voters(&self, voters: BTreeSet<u64>) -> Result<(), WireError> {
         info!(?voters, "changing the voting members");
         self.change(ChangeMembers::ReplaceAllVoters(voters)).await
     }
 
-    /// Takes a learner out.
+    /// Removes a learner.
     pub async fn forget(&self, node: u64) -> Result<(), WireError> {
         info!(node, "removing a non-voting namenode");
         self.change(ChangeMembers::RemoveNodes([node].into())).await
     }
 
-    /// Writes down where a member is reached now, and what it is called.
+    /// Records a member's current addresses and name.
     pub async fn move_member(&self, node: u64, member: Member) -> Result<(), WireError> {
         info!(node, name = member.name, addr = %member.addr, "updating a namenode's name and address");
         self.change(ChangeMembers::SetNodes([(node, member)].into())).await
     }
 
-    /// Ends the links to nodes that are no members.
+    /// Closes the links to nodes that are not members.
     pub fn forget_strangers(&self) {
         self.links.forget_all_but(&self.standing().members.keys().copied().collect());
     }
 
-    /// What a member has said of itself lately.
+    /// A member's recent presence.
     pub fn presence(&self, node: u64) -> Option<Presence> {
         if node == self.presences.own().node { Some(self.presences.tell()) } else { self.presences.said(node) }
     }
@@ -137,7 +137,7 @@ impl Consensus {
         Some(self.links.get(node)?.connection()?.release())
     }
 
-    /// Asks a namenode what it runs.
+    /// Asks a namenode which program version it runs.
     pub async fn program_of(&self, node: u64) -> Program {
         let current = |version| Program { release: Some(Release::Current), version: Some(version) };
         if node == self.presences.own().node {

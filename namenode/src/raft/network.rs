@@ -1,4 +1,4 @@
-//! Raft's calls over the Raft plane, both sides.
+//! The client and the server of Raft's calls on the Raft plane.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -29,32 +29,32 @@ use super::types::{
     VoteRequest, VoteResponse,
 };
 
-/// How often followers hear with entries how far the log is committed. They apply what they have heard of in one go,
-/// with one write to the store, which takes hardly longer for several entries than for one.
+/// How often appends with entries carry a new commit index. A follower applies all newly committed entries in one write
+/// to the store, which takes hardly longer for several entries than for one.
 const COMMIT_TOLD: Duration = Duration::from_millis(20);
 
-/// A leader whose disk has been at one write for so long leads no more: nothing that is written comes to an end. Syncs
-/// behind much other work take a second or two.
+/// A leader stops replicating if one write to its disk takes this long, because no proposal can complete. A sync on a
+/// busy disk takes a second or two.
 const DISK_HANGS: Duration = Duration::from_secs(5);
 
 /// How long a request may take to arrive once its stream is open.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(5);
 
-/// How long a peer may take to take its answer.
+/// How long a peer may take to receive its reply.
 const SEND_DEADLINE: Duration = Duration::from_secs(5);
 
 const PAUSED: &str = "replication is paused, because the follower's disk is nearly full";
 
-/// What may arrive on the Raft plane, one to a stream.
+/// A request on the Raft plane. Each has its own stream.
 #[derive(Serialize, Deserialize)]
 pub enum RaftRequest {
     Append(AppendRequest),
     Vote(VoteRequest),
     /// Followed by the bytes of the offered files, in order.
     Snapshot(SnapshotOffer),
-    /// What the sender says of itself, and what it knows of the receiver. Answered in kind.
+    /// The sender's presence, and its opinion of the receiver. The reply has the same form.
     Presence(Box<(Presence, Opinion)>),
-    /// The leader of this term asks the receiver to stand for election.
+    /// The leader of this term asks the receiver to start an election.
     Stand {
         term: u64,
     },
@@ -70,7 +70,7 @@ pub enum RaftRequest {
     KeptFiles,
     /// As `Snapshot`, without the bytes of the files that have these digests.
     RestOfSnapshot(SnapshotOffer, Digests),
-    /// Asks for the number that the receiver's process drew at its start.
+    /// Asks for the random number that the receiver's process chose when it started.
     Boot,
     /// Fails with `Exists` if another process answers at the sender's registered address.
     Claim {
@@ -107,7 +107,7 @@ pub enum RaftReply {
     Claimed,
 }
 
-/// One request to the node, on the connection there is.
+/// Sends one request to a node over the existing connection.
 pub async fn call(links: &Links, node: u64, request: &RaftRequest, within: Duration) -> Result<RaftReply, WireError> {
     let unreachable = || WireError::new(ErrorKind::Unavailable, format!("no connection to namenode {node}"));
     let link = links.get(node).ok_or_else(unreachable)?;
@@ -127,7 +127,7 @@ pub async fn call(links: &Links, node: u64, request: &RaftRequest, within: Durat
     }
 }
 
-/// Makes callers; never dials, because openraft asks for a new one at every read barrier.
+/// Creates the clients for peers. It never dials, because openraft asks for a new client at every read barrier.
 #[derive(Clone)]
 pub struct Network {
     links: Links,
@@ -136,7 +136,7 @@ pub struct Network {
     gate: Gate,
     disk: Disk,
     heartbeat: Duration,
-    /// Before this node has been recognised it sends nothing. Set once, when Raft has been made.
+    /// This node sends nothing until its peers have recognised it. Set once, after Raft is created.
     presences: Arc<OnceLock<Presences>>,
 }
 
@@ -162,12 +162,12 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 /// Calls one namenode.
 pub struct Peer {
     target: u64,
-    /// `None`: nobody says where it is.
+    /// `None` if the peer's address is unknown.
     link: Option<Arc<Link>>,
     network: Network,
-    /// The last append that was accepted from here.
+    /// The last append from this client that the peer accepted.
     accepted: Option<Accepted>,
-    /// When it was last told how far the log is committed, and what.
+    /// The last commit index that was sent to the peer, and when.
     told: Option<(Moment, Option<LogId>)>,
 }
 
@@ -175,15 +175,15 @@ pub struct Peer {
 #[derive(Clone, Copy)]
 struct Accepted {
     vote: Vote,
-    /// Where its log then ended.
+    /// The end of the follower's log after the append.
     last: Option<LogId>,
     sent: Moment,
 }
 
 impl Accepted {
-    /// Whether the request says no more than the follower knows, except perhaps how far the log is committed. That
-    /// may ride with the next entries or heartbeat. As a request of its own after each entry it would be in the way
-    /// of the next one, because there is one at a time.
+    /// Whether the request has nothing new for the follower, except perhaps the commit index. That can go with the next
+    /// entries or heartbeat. Only one request is in flight at a time, so a separate request after each entry would
+    /// delay the next entry.
     fn covers(&self, request: &AppendRequest, now: Moment, rides: Duration) -> bool {
         request.entries.is_empty()
             && (request.vote, request.prev_log_id) == (self.vote, self.last)
@@ -191,8 +191,8 @@ impl Accepted {
     }
 }
 
-/// How far to say that the log is committed. An earlier answer is never wrong, and followers are told anew soon enough;
-/// but what they are asked for its own sake, and changes of the members, go with the latest.
+/// The commit index to send. An older value is never wrong, and followers soon get a newer one. Requests without
+/// entries, and those with membership changes, always carry the latest value.
 fn commit_to_tell(
     told: &mut Option<(Moment, Option<LogId>)>,
     request: &AppendRequest,
@@ -248,11 +248,11 @@ impl Peer {
             return Err(unreachable("a leadership transfer is in progress").into());
         };
         if self.network.disk.busy() >= DISK_HANGS {
-            // What the followers have promised this leader runs out, and they elect another one.
+            // The followers' promises to this leader then expire, and they elect another one.
             return Err(unreachable("this namenode's disk is not responding").into());
         }
         let (vote, sent) = (rpc.vote, Moment::now());
-        // For how long after an append a follower need not hear that nothing new is there.
+        // For this long after an append, the follower needs no empty append.
         let rides = self.network.heartbeat / 4;
         if self.accepted.is_some_and(|accepted| accepted.covers(&rpc, sent, rides)) {
             return Ok(AppendResponse::Success);
@@ -260,7 +260,7 @@ impl Peer {
         let certain = self.network.disk.now().certain(rpc.leader_commit);
         rpc.leader_commit = commit_to_tell(&mut self.told, &rpc, certain, sent);
         let last = rpc.entries.last().map_or(rpc.prev_log_id, |entry| Some(entry.log_id));
-        // Whatever happens to this request, what an earlier one showed says nothing any more.
+        // The result of the previous request is out of date, however this one ends.
         self.accepted = None;
         match self.call(&RaftRequest::Append(rpc), &option).await? {
             RaftReply::Append(response) => {
@@ -337,8 +337,8 @@ impl RaftNetwork<TypeConfig> for Peer {
             let _ = self.heartbeat(vote, RPCOption::new(self.network.heartbeat)).await;
             return Err(unreachable(PAUSED).into());
         }
-        // No deadline over the whole: a large snapshot takes what it takes. `send` gives up when the
-        // transfer stands still.
+        // The transfer has no overall deadline, because a snapshot can be very large. `send` fails if the transfer
+        // stalls.
         let Some(connection) = self.link.as_ref().and_then(|link| link.connection()) else {
             return Err(unreachable(format!("no connection to namenode {}", self.target)).into());
         };
@@ -370,9 +370,10 @@ pub struct RaftServer {
     presences: Presences,
     claims: Arc<Claims>,
     standing: watch::Receiver<Standing>,
-    /// Until then no vote is granted: what this node promised a leader before it was restarted is forgotten.
+    /// No vote is granted before this time, because a restart has erased this node's last promise to a leader.
     silent_until: Instant,
-    /// One snapshot is received at a time; its owner may have gone, but its bytes are still on the disk.
+    /// Only one snapshot is received at a time. The sender of an earlier one may have gone, but its bytes are still on
+    /// the disk.
     receiving: tokio::sync::Mutex<()>,
 }
 
@@ -509,7 +510,7 @@ impl Handler for RaftServer {
         if let Err(error) = &reply {
             debug!(peer = %peer.id, %error, "Raft request failed");
         }
-        // A peer that has gone meanwhile asks again.
+        // A peer that has disconnected will ask again.
         match tokio::time::timeout(SEND_DEADLINE, send.send(&reply)).await {
             Ok(_) => send.finish(),
             Err(_) => send.reset(),

@@ -1,4 +1,4 @@
-//! `Consensus`: what the rest of the namenode sees of Raft.
+//! `Consensus`, the interface to Raft for the rest of the namenode.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -35,16 +35,16 @@ use crate::leader::{Exports, Watches};
 use crate::store::log::LogDb;
 use crate::store::state::StateStore;
 
-/// How long a proposal may take. Without a quorum it cannot succeed; whether it is done is then unknown.
+/// How long a proposal may take. It cannot succeed without a quorum, and its outcome is unknown after the deadline.
 const PROPOSE_DEADLINE: Duration = Duration::from_secs(10);
-/// How long a snapshot that was asked for may take.
+/// How long a requested snapshot may take.
 const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(60);
-/// How often one is asked for again.
+/// How often the request for a snapshot is repeated.
 const SNAPSHOT_RETRY: Duration = Duration::from_secs(2);
 /// How long Raft may take to stop.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
 
-/// What Raft is told.
+/// The configuration of Raft.
 #[derive(Clone, Debug)]
 pub struct Options {
     pub node: u64,
@@ -55,30 +55,31 @@ pub struct Options {
     pub election_timeout_max_ms: u64,
     /// Entries applied since the last snapshot before the next one is taken.
     pub snapshot_log_entries: u64,
-    /// Entries kept behind a snapshot.
+    /// Log entries that are kept after a snapshot.
     pub log_keep_entries: u64,
-    /// The number of its data folder.
+    /// The random ID of the data directory.
     pub disk: u64,
-    /// Where it is reached, as its configuration says.
+    /// This node's addresses and name, from its configuration.
     pub member: Member,
     /// Zero outside a simulation.
     pub command_cost: Duration,
 }
 
-/// Why a proposal or a read was not carried out here.
+/// Why a proposal or a read failed on this node.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ProposeError {
     #[error("this namenode is not the leader")]
     NotLeader { leader: Option<u64> },
-    /// It led before, and another one may by now: whoever asks should look for that one, and not wait here.
+    /// This node was the leader, but another may have been elected. The caller should look for that one and not wait
+    /// here.
     #[error("this namenode cannot reach a majority to confirm that it is still the leader")]
     Unconfirmed,
     #[error("{0}")]
     Unavailable(String),
-    /// Whether the command is or will be done is unknown.
+    /// The command may or may not take effect.
     #[error("not committed within {} s: a majority of the namenodes cannot be reached", PROPOSE_DEADLINE.as_secs())]
     Timeout,
-    /// Unknown as well, and nobody will find out by waiting.
+    /// The outcome is also unknown, and waiting longer would not reveal it.
     #[error("the leader changed while the request was in progress")]
     Overtaken,
 }
@@ -95,7 +96,7 @@ impl From<ProposeError> for WireError {
     }
 }
 
-/// Where this node stands in the group.
+/// This node's Raft status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Standing {
     pub node: u64,
@@ -106,9 +107,9 @@ pub struct Standing {
     pub snapshot_index: u64,
     pub purged_index: u64,
     pub members: BTreeMap<u64, Member>,
-    /// The sets of which a decision needs a majority each: one, or two while the membership changes.
+    /// The sets that each need a majority for a decision: one, or two during a membership change.
     pub voters: Vec<BTreeSet<u64>>,
-    /// Where this node leads: the last log index known to be on each other one.
+    /// On a leader, the last log index that each other member is known to have.
     pub matched: BTreeMap<u64, u64>,
 }
 
@@ -117,21 +118,21 @@ impl Standing {
         self.leader == Some(self.node)
     }
 
-    /// Whether only the log has moved on between the two.
+    /// Whether the two differ only in their log positions.
     fn same_but_for_the_log(&self, other: &Standing) -> bool {
         let part = |standing: &Standing| (standing.node, standing.term, standing.leader, standing.snapshot_index);
         part(self) == part(other) && self.members == other.members && self.voters == other.voters
     }
 
-    /// A node that has not been recognised neither leads nor follows, whatever it did before it was started; nor does
-    /// it know who leads until it has heard a leader: the one that its log names may be gone for good.
+    /// A node that has not been recognised neither leads nor follows, whatever it did before it started. It also names
+    /// no leader until it has heard from one, because the leader in its log may be gone for good.
     fn of(metrics: &Metrics, recognised: bool, heard: bool) -> Standing {
         let matched = metrics.replication.iter().flatten();
         let leading = metrics.state == ServerState::Leader;
         Standing {
             node: metrics.id,
             term: metrics.current_term,
-            // A node that has just lost the lead may still name itself.
+            // A node that has just lost the leadership may still name itself.
             leader: metrics
                 .current_leader
                 .filter(|leader| recognised && if *leader == metrics.id { leading } else { heard }),
@@ -146,7 +147,7 @@ impl Standing {
     }
 }
 
-/// This node's part in the group. Cheap to clone.
+/// This node's handle on its Raft group. Cheap to clone.
 #[derive(Clone)]
 pub struct Consensus {
     pub exports: Arc<Exports>,
@@ -159,18 +160,18 @@ pub struct Consensus {
     pub(super) gate: Gate,
     pub(super) presences: Presences,
     pub(super) claims: Arc<Claims>,
-    /// How long a follower that has accepted an append votes for nobody else.
+    /// How long a follower refuses to vote for another node after it has accepted an append.
     pub(super) promise: Duration,
     standing: watch::Receiver<Standing>,
     ear: Ear,
 }
 
 impl Consensus {
-    /// Opens the log in `data_dir`, recovers what was applied, and takes part from then on. `events` gets
-    /// hints from what is applied. The server answers the other namenodes.
+    /// Opens the log in `data_dir`, recovers the applied state, and joins the group. `events` receives hints from
+    /// applied commands. The returned server answers the other namenodes.
     ///
     /// # Errors
-    /// When a store cannot be opened or is damaged: the node must then be rebuilt from its peers.
+    /// If a store cannot be opened or is damaged. The node must then be rebuilt from its peers.
     pub async fn start(
         options: Options,
         data_dir: &Path,
@@ -207,9 +208,9 @@ impl Consensus {
         let own = Own { node: options.node, disk: options.disk, member: options.member.clone() };
         let presences = Presences::new(own, log, state, raft.metrics(), fail.clone())?;
         let claims = Arc::new(Claims::new(options.node, links.clone(), raft.metrics(), fail.clone()));
-        // Nobody else has a hand on it.
+        // No other code sets it, so this cannot fail.
         let _ = door.set(presences.clone());
-        // A node that never took part has promised nothing to anybody.
+        // A node that has never been in a group has made no promise to a leader.
         let promise = if raft.is_initialized().await? { timeouts.max } else { Duration::ZERO };
         let silent_until = Instant::now() + promise;
         let trigger = raft.clone();
@@ -258,30 +259,30 @@ impl Consensus {
         Ok((consensus, RaftServer::new(raft, ear, lease, disk, (presences, claims), standing, silent_until)))
     }
 
-    /// Stamps the time, replicates, applies, and returns what applying answered. `kept` is dropped when the command
-    /// is applied or can no longer be while this node leads in this term, even if that is after the deadline.
+    /// Stamps a command with the time, replicates and applies it, and returns its outcome. `kept` is dropped when the
+    /// command is applied or can no longer be applied while this node leads in this term, even if that is after the
+    /// deadline.
     ///
     /// # Errors
-    /// `NotLeader` and `Timeout` leave it open whether the command is done: repeat it where it is idempotent.
+    /// After `NotLeader` or `Timeout`, the command may or may not have taken effect. Repeat it if it is idempotent.
     pub async fn propose(&self, body: Body, kept: Option<Kept>) -> Result<Outcome, ProposeError> {
         let proposal = self.batcher.propose(body, kept);
         tokio::time::timeout(PROPOSE_DEADLINE, proposal).await.unwrap_or(Err(ProposeError::Timeout))
     }
 
-    /// Returns when this node is known to lead and its state holds everything committed before the call.
+    /// Waits until this node is confirmed as the leader, and has applied everything that was committed before the call.
     pub async fn read_barrier(&self) -> Result<(), ProposeError> {
         self.barrier.pass().await
     }
 
-    /// For how long from `now` on this node certainly leads in `term`. If its state holds everything that
-    /// was committed before that term, it then holds everything acknowledged so far, and a read needs no
-    /// round.
+    /// For how long from `now` this node is certain to lead in `term`. If it has applied everything committed before
+    /// that term, its state then includes every acknowledged change, and a read needs no round trip.
     pub fn lease(&self, term: u64, now: Moment) -> Duration {
         let standing = self.standing.borrow();
         self.lease.remaining(standing.node, term, &standing.voters, now)
     }
 
-    /// Who leads, as far as this node knows.
+    /// The leader, as far as this node knows.
     pub fn leader(&self) -> Option<u64> {
         self.standing.borrow().leader
     }
@@ -299,7 +300,7 @@ impl Consensus {
         self.standing.borrow().clone()
     }
 
-    /// Follows the standing as it changes, but for the log's growth: for that, look again.
+    /// Subscribes to the Raft status. A change of only the log positions sends no notification, so poll for that.
     pub fn watch(&self) -> watch::Receiver<Standing> {
         self.standing.clone()
     }
@@ -324,7 +325,7 @@ impl Consensus {
         self.raft.is_initialized().await.map_err(|e| ProposeError::Unavailable(e.to_string()))
     }
 
-    /// Forms the group. Once in a cluster's life, on one node.
+    /// Forms the group. This happens once in a cluster's life, on one node.
     ///
     /// # Errors
     /// `Exists` if this node has any Raft state; `InvalidArgument` if it is not among the members.
@@ -345,14 +346,14 @@ impl Consensus {
         matches!(elected, Ok(Ok(_)))
     }
 
-    /// Takes a snapshot of what is applied now and purges the log behind it.
+    /// Takes a snapshot of the applied state, and purges the log up to it.
     pub async fn snapshot(&self) -> Result<(), ProposeError> {
         let failed = |error: Fatal<u64>| ProposeError::Unavailable(error.to_string());
         let applied = self.standing().applied_index;
         let mut standing = self.standing.clone();
         let taken = async {
             loop {
-                // Ignored while another one is being taken, which may be of an earlier moment.
+                // Raft ignores the trigger while it builds another snapshot, which may be of an earlier state.
                 self.raft.trigger().snapshot().await.map_err(failed)?;
                 let done = standing.wait_for(|standing| standing.snapshot_index >= applied);
                 match tokio::time::timeout(SNAPSHOT_RETRY, done).await {
@@ -366,7 +367,7 @@ impl Consensus {
         self.raft.trigger().purge_log(applied).await.map_err(failed)
     }
 
-    /// Stops taking part. Nothing is applied after this returns.
+    /// Stops Raft. Nothing is applied after this returns.
     pub async fn stop(&self) {
         if self.presences.is_recognised() {
             self.presences.say_goodbye(&self.links).await;
@@ -379,8 +380,8 @@ impl Consensus {
     }
 }
 
-/// openraft lets a node that has just started stand at once. It must not vote for itself either while a
-/// leader may still count on a promise that it made before, nor before the others have recognised it.
+/// Delays elections after a start, which openraft would allow at once. The node must not vote for itself while a leader
+/// may rely on its promise from before the restart, or before its peers have recognised it.
 async fn take_part(
     raft: Raft,
     presences: Presences,
@@ -395,7 +396,7 @@ async fn take_part(
     elections::run(raft, ear, disk, links, standing).await;
 }
 
-/// Keeps links to where the membership says that the others are.
+/// Keeps the links pointed at the members' current addresses.
 async fn follow_members(links: Links, mut standing: watch::Receiver<Standing>) {
     let mut known = BTreeMap::new();
     loop {
@@ -421,7 +422,7 @@ fn config(options: &Options) -> anyhow::Result<Config> {
         election_timeout_max: options.election_timeout_max_ms,
         // Until `allow_elections`.
         enable_elect: false,
-        // Only reaches us as a hint; a transfer is bounded by its progress instead.
+        // openraft passes this on only as a hint. A transfer is limited by its progress instead.
         install_snapshot_timeout: 60_000,
         // A payload is bounded by bytes as well: see `LogStore::limited_get_log_entries`.
         max_payload_entries: 1024,
@@ -434,8 +435,8 @@ fn config(options: &Options) -> anyhow::Result<Config> {
     config.validate().context("invalid Raft settings")
 }
 
-/// Turns openraft's metrics into our standing and the term of what was applied last, takes a snapshot when one is
-/// due, and latches when Raft has died. Ends with Raft.
+/// Derives the Raft status and the last applied term from openraft's metrics, and takes a snapshot when one is due.
+/// Sets the fail-stop latch if Raft dies. Ends when Raft does.
 fn follow<S, F>(
     mut metrics: watch::Receiver<Metrics>,
     presences: &Presences,
@@ -452,7 +453,7 @@ where
     let (sender, receiver) = watch::channel(Standing::of(&metrics.borrow().clone(), false, false));
     let (applied, applied_term) = watch::channel(0);
     tokio::spawn(async move {
-        // Its sender lives in `ear`: it does not end before Raft's metrics do.
+        // Its sender lives in `ear`, so it does not close before Raft's metrics do.
         let mut any_leader = ear.any_leader();
         loop {
             // Cloned out at once: holding the borrow blocks Raft.
@@ -475,7 +476,8 @@ where
             }
             let term = current.last_applied.map_or(0, |last| last.leader_id.term);
             applied.send_if_modified(|old| std::mem::replace(old, term) != term);
-            // Metrics come several times for each entry, and those who follow want to know who leads and who belongs.
+            // The metrics change several times for each entry, but subscribers care only about the leader and the
+            // members.
             sender.send_if_modified(|old| {
                 let changed = !old.same_but_for_the_log(&standing);
                 *old = standing;
@@ -487,7 +489,7 @@ where
                 changed = any_leader.changed(), if !heard => changed,
             };
             if changed.is_err() {
-                // Had it ended in any other way, its last metrics would say so.
+                // After any other kind of end, its last metrics would give the reason.
                 fail.fail("the Raft task panicked");
                 sender.send_modify(|standing| standing.leader = None);
                 return;
@@ -532,7 +534,7 @@ mod tests {
         let second = Duration::from_secs(1);
         let ear = Ear::new(Timeouts { heartbeat: second, min: second, max: 2 * second }, Instant::now());
         let (standing, _) = follow(metrics, &presences, &ear, |_| false, || async { Ok(()) }, fail.clone());
-        // What a panic takes along; whoever ends in order leaves a last word.
+        // A panic only drops the sender, while an orderly stop first publishes its reason.
         drop(raft);
         let reason = tokio::time::timeout(PROPOSE_DEADLINE, fail.failed()).await.unwrap();
         assert!(reason.contains("panicked"), "{reason}");
@@ -547,7 +549,7 @@ mod tests {
         assert_eq!(Standing::of(&metrics, true, false).leader, None);
         assert_eq!(Standing::of(&metrics, true, true).leader, Some(2));
         assert_eq!(Standing::of(&metrics, false, true).leader, None);
-        // One that leads knows it by itself, and one that led before it was started does not lead.
+        // A leader does not need to hear from a leader. A node that led before its restart does not lead.
         metrics.current_leader = Some(1);
         assert_eq!(Standing::of(&metrics, true, true).leader, None);
         metrics.state = ServerState::Leader;

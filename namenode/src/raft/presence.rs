@@ -1,10 +1,10 @@
-//! What namenodes tell each other about themselves, and how one finds out that it is not who it was.
-//! `CONSISTENCY.md`, section 11.3, is the argument.
+//! Detects a namenode that has lost Raft state which it had acknowledged. `CONSISTENCY.md`, section 11.3, explains why
+//! this is safe.
 //!
-//! Once a second, and more often while it starts, each namenode tells every other one whose disk it has and how far
-//! vote and log are certainly on it. The other one remembers the highest of that, and answers with what it remembers.
-//! A node that has less than others remember of it has lost what it promised: it stops. Until it has heard enough
-//! others a starting node takes part in nothing.
+//! Once a second, and more often while it starts, each namenode sends every other one its presence: the ID of its disk,
+//! and the vote and log position that are durable there. The receiver records the highest values, and replies with its
+//! record. A node that has less than its peers have recorded has lost acknowledged state, and stops. A starting node
+//! takes no part in Raft until enough peers have recognised it.
 //!
 //! A namenode from before a restore stops too, and the others ignore it (section 13.5).
 
@@ -30,20 +30,21 @@ use crate::fail_stop::FailStop;
 use crate::store::hash::{StateHash, odd_one_out};
 use crate::store::state::StateStore;
 
-/// Between two rounds; shorter until this node has been recognised.
+/// The interval between two rounds. Rounds are more frequent until this node has been recognised.
 const PERIOD: Duration = Duration::from_secs(1);
 const PERIOD_STARTING: Duration = Duration::from_millis(50);
-/// For one exchange.
+/// The deadline for one exchange.
 const DEADLINE: Duration = Duration::from_millis(500);
-/// A starting node that a majority has recognised waits so long for the rest: one of them may know more.
+/// A starting node that a majority has recognised waits this long for the other peers, because one of them may know
+/// more.
 const PATIENCE: Duration = Duration::from_millis(1500);
 
-/// What a namenode says of itself.
+/// What a namenode reports about itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Presence {
-    /// The number drawn when its data folder was made.
+    /// The random ID chosen when its data directory was created.
     pub disk: u64,
-    /// Where its configuration says that it is reached.
+    /// Its addresses and name, from its configuration.
     pub member: Member,
     /// Whether it has ever taken part in a group.
     pub initialized: bool,
@@ -51,18 +52,18 @@ pub struct Presence {
     pub vote: Vote,
     /// Entries up to this one are committed, and on its disk.
     pub floor: Option<LogId>,
-    /// The hashes of its state at the last entries where the log asked for one.
+    /// Its state hashes at the last entries that requested a check.
     pub checks: Vec<(u64, StateHash)>,
 }
 
-/// What others know of a namenode.
+/// What a peer knows about a namenode.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Opinion {
     pub role: Role,
-    /// Whether the one that says so has ever taken part in a group.
+    /// Whether the peer has ever taken part in a group.
     pub initialized: bool,
     pub memory: Option<Memory>,
-    /// From a leader: under its vote the log up to this index was acknowledged.
+    /// Set by a leader: the namenode has acknowledged the log up to this index under this vote.
     pub acknowledged: Option<(Vote, u64)>,
 }
 
@@ -71,15 +72,16 @@ pub struct Opinion {
 #[serde(rename = "PeerRole")]
 pub enum Role {
     Member,
-    /// No member, as far as is known there.
+    /// Not a member, as far as the peer knows.
     Stranger,
-    /// A member with another disk.
+    /// A member, but registered with another disk.
     OtherDisk,
-    /// Was a member and is none for ever.
+    /// A former member, which can never rejoin.
     Retired,
 }
 
-/// The highest that a namenode is known to have promised. Kept beside the log, lazily.
+/// The highest vote and log position that a namenode is known to have acknowledged. It is persisted lazily beside the
+/// log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Memory {
     disk: u64,
@@ -88,8 +90,8 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// What a node has said of itself, and what it has acknowledged to this one as its leader: a follower applies an
-    /// entry some time after it has promised to have it, and may be gone by then.
+    /// Combines a node's presence with what it has acknowledged to this node as its leader. A follower applies an entry
+    /// some time after it acknowledges it, and may be gone by then.
     fn of(said: &Presence, acknowledged: Option<LogId>) -> Memory {
         Memory { disk: said.disk, vote: said.vote, floor: said.floor.max(acknowledged) }
     }
@@ -101,7 +103,7 @@ impl Memory {
                 let vote = if said.vote > old.vote { said.vote } else { old.vote };
                 Memory { vote, floor: old.floor.max(said.floor), ..old }
             }
-            // Another disk under a number that is taken is not believed; the rows say whose the number is.
+            // Ignore another disk under a known ID. The rows decide which disk the ID belongs to.
             Some(old) => old,
             None => said,
         };
@@ -109,7 +111,8 @@ impl Memory {
     }
 }
 
-/// Why a namenode must not be who it says it is: nothing has changed on its disk, and it has to be replaced.
+/// Fails with the reason if a peer's opinion shows that this namenode was removed or has lost acknowledged state. It
+/// must then be replaced.
 pub fn judge(me: &Durable, disk: u64, opinion: &Opinion) -> Result<(), String> {
     match opinion.role {
         Role::Retired => {
@@ -139,7 +142,8 @@ pub fn judge(me: &Durable, disk: u64, opinion: &Opinion) -> Result<(), String> {
             return less("log", shown(memory.floor), shown(me.last));
         }
     }
-    // What another leader has truncated since is no loss: only what was acknowledged under the present vote counts.
+    // Entries that another leader has truncated since are no loss, so only acknowledgements under the current vote
+    // count.
     if let Some((vote, index)) = opinion.acknowledged
         && me.vote.is_some_and(|mine| mine.leader_id() == vote.leader_id())
         && me.last.is_none_or(|last| last.index < index)
@@ -149,14 +153,14 @@ pub fn judge(me: &Durable, disk: u64, opinion: &Opinion) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether a starting node has heard enough.
+/// The evidence that decides whether a starting node may take part in Raft.
 struct Start<'a> {
     me: u64,
     initialized: bool,
     voters: &'a [BTreeSet<u64>],
     /// Members and configured peers, without this node.
     others: &'a BTreeSet<u64>,
-    /// What those that answered said.
+    /// The opinions of the peers that have answered.
     opinions: &'a BTreeMap<u64, Opinion>,
     waited: Duration,
 }
@@ -165,7 +169,7 @@ impl Start<'_> {
     fn is_over(&self) -> bool {
         let all = self.others.iter().all(|id| self.opinions.contains_key(id));
         if !self.initialized {
-            // Empty: either the group calls this node a member, or there is no group anywhere.
+            // An empty node may start if the group lists it as a member, or if no group exists anywhere.
             let groups = self.opinions.values().filter(|opinion| opinion.initialized);
             let calls = groups.clone().any(|opinion| opinion.role == Role::Member);
             return calls || (all && groups.count() == 0);
@@ -177,7 +181,7 @@ impl Start<'_> {
     }
 }
 
-/// Who this process is.
+/// The identity of this process.
 #[derive(Clone, Debug)]
 pub struct Own {
     pub node: u64,
@@ -197,16 +201,16 @@ struct Inner {
     fail: FailStop,
     /// Set once: this node has been recognised, and takes part.
     recognised: watch::Sender<bool>,
-    /// The highest term that this process has had or heard.
+    /// The highest term that this process has had or seen.
     newest_term: AtomicU64,
     known: Mutex<Known>,
 }
 
 #[derive(Default)]
 struct Known {
-    /// Kept on the disk.
+    /// Persisted on the disk.
     memories: BTreeMap<u64, Memory>,
-    /// What each said last, and when.
+    /// Each peer's last presence, and when it arrived.
     said: BTreeMap<u64, (Presence, Instant)>,
     floor: Option<LogId>,
     /// Why peers refuse this empty namenode, with their terms. It cannot tell at once whether they predate a restore.
@@ -232,12 +236,12 @@ impl Presences {
         Ok(Presences(Arc::new(Inner { own, log, state, metrics, fail, recognised, newest_term, known })))
     }
 
-    /// Whether this node takes part in votes and in the log.
+    /// Whether the peers have recognised this node, so that it may vote and replicate the log.
     pub fn is_recognised(&self) -> bool {
         *self.0.recognised.borrow()
     }
 
-    /// Returns when it does.
+    /// Waits until this node is recognised.
     pub async fn recognised(&self) {
         let mut recognised = self.0.recognised.subscribe();
         if recognised.wait_for(|recognised| *recognised).await.is_err() {
@@ -246,7 +250,7 @@ impl Presences {
         }
     }
 
-    /// What another node has said of itself lately.
+    /// Another node's recent presence.
     pub fn said(&self, node: u64) -> Option<Presence> {
         let known = self.0.known.lock();
         known.said.get(&node).filter(|(_, at)| at.elapsed() < 4 * PERIOD).map(|(said, _)| said.clone())
@@ -279,7 +283,7 @@ impl Presences {
         let durable = inner.log.durable();
         let applied = inner.metrics.borrow().last_applied;
         let mut known = inner.known.lock();
-        // Applied is committed, but perhaps on the disks of others only.
+        // An applied entry is committed, but may be durable only on other nodes' disks.
         if durable.last >= applied {
             known.floor = known.floor.max(applied);
         }
@@ -318,8 +322,8 @@ impl Presences {
         }
     }
 
-    /// A peer has told of itself and of what it knows of this node. Remembers the one and judges the other; the answer
-    /// is the same the other way round.
+    /// Handles a peer's presence and its opinion of this node: records the first and checks the second. Returns this
+    /// node's presence and its opinion of the peer.
     pub fn meet(&self, peer: u64, said: Presence, opinion: &Opinion) -> (Presence, Opinion) {
         let (told, mut answer) = (self.tell(), self.opinion(peer, Some(said.disk)));
         let term = said.vote.leader_id().term;
@@ -405,13 +409,13 @@ impl Presences {
         self.0.fail.reason().is_none()
     }
 
-    /// Takes down what `peer` has promised by now.
+    /// Records what `peer` has acknowledged so far.
     fn remember(&self, peer: u64) {
         let inner = &self.0;
         let acknowledged = {
             let metrics = inner.metrics.borrow();
             let matched = metrics.replication.as_ref().and_then(|all| all.get(&peer).copied().flatten());
-            // What is not committed may be truncated by another leader, and is no loss then.
+            // Another leader may truncate uncommitted entries, which is no loss.
             matched.min(metrics.last_applied)
         };
         let mut known = inner.known.lock();
@@ -423,7 +427,7 @@ impl Presences {
         }
     }
 
-    /// Stops this node if a majority agrees on another state than the one it has.
+    /// Stops this node if a majority agrees on a state hash that differs from its own.
     fn compare_states(&self) {
         let inner = &self.0;
         let metrics = inner.metrics.borrow().clone();
@@ -465,7 +469,7 @@ impl Presences {
         }
     }
 
-    /// Exchanges presences with everybody, until Raft ends.
+    /// Exchanges presences with all peers until Raft ends.
     pub async fn run(self, links: Links, claims: Arc<Claims>) {
         let started = Instant::now();
         self.forget_revoked(&links);
@@ -497,7 +501,7 @@ impl Presences {
                 }
             }
             if !recognised {
-                // What they said may change: whoever knew nobody may have joined a group.
+                // Their opinions may change: a peer without a group may have joined one.
                 opinions.retain(|_, opinion| opinion.role == Role::Member);
             }
             tokio::time::sleep(if self.is_recognised() { PERIOD } else { PERIOD_STARTING }).await;
@@ -508,7 +512,7 @@ impl Presences {
         }
     }
 
-    /// Tells everybody once more, before this node stops: they then know exactly what it had.
+    /// Sends a last presence to all peers before this node stops, so that they know exactly what it had.
     pub async fn say_goodbye(&self, links: &Links) {
         futures::future::join_all(links.nodes().into_iter().map(|id| self.exchange(links, id))).await;
     }
@@ -544,7 +548,7 @@ impl Presences {
                 None
             }
             Err(_) => {
-                // It may have gone without a goodbye, right after it acknowledged something.
+                // The peer may have stopped without a last presence, right after an acknowledgement.
                 self.remember(peer);
                 None
             }
@@ -577,7 +581,7 @@ mod tests {
         for memory in [None, memory(4, 10), memory(5, 9), memory(5, 10)] {
             assert_eq!(judge(&durable(5, 10), 7, &opinion(memory)), Ok(()));
         }
-        // An empty node of which nobody knows anything.
+        // An empty node that no peer knows.
         let empty = Durable::default();
         let nothing = Some(Memory { disk: 7, vote: Vote::default(), floor: None });
         assert_eq!(judge(&empty, 7, &opinion(nothing)), Ok(()));
@@ -588,7 +592,7 @@ mod tests {
     fn an_older_copy_of_a_disk_is_found_out_by_its_vote_and_by_its_log() {
         assert!(judge(&durable(5, 10), 7, &opinion(memory(5, 11))).is_err());
         assert!(judge(&durable(5, 10), 7, &opinion(memory(6, 3))).is_err());
-        // It voted for another one in the term in which it has now forgotten that.
+        // It voted for another node in this term, and has lost that vote.
         let voted = Memory { vote: Vote::new(6, 3), ..memory(5, 10).unwrap() };
         assert!(judge(&durable(5, 10), 7, &opinion(Some(voted))).is_err());
     }

@@ -1,7 +1,7 @@
-//! Snapshots: checkpoints of the state with what Raft has to know about them.
+//! Raft snapshots: checkpoints of the state, with Raft's metadata.
 //!
-//! A snapshot is a folder `db/` with the database's files and a file `META`, written last. A folder
-//! without a readable `META` is an unfinished one. Taking a snapshot links files; nothing is serialised.
+//! A snapshot is a directory with the database's files in `db/` and a file `META`, which is written last. A snapshot
+//! without a readable `META` is unfinished. Taking a snapshot creates hard links and serialises nothing.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -24,7 +24,7 @@ const KEPT: &str = "kept";
 /// Version of `META`. 1: version and openraft's snapshot metadata.
 const META_VERSION: u32 = 1;
 
-/// The files of one snapshot. They stay as long as anybody holds this, for example to send them.
+/// The files of one snapshot. They exist for as long as a handle does, for example during a transfer.
 #[derive(Clone, Debug)]
 pub struct SnapshotFiles(Arc<Folder>);
 
@@ -82,8 +82,8 @@ impl Snapshots {
         current.as_ref().map(|(meta, files)| Snapshot { meta: meta.clone(), snapshot: Box::new(files.clone()) })
     }
 
-    /// Takes a snapshot of the state as it is now. Applying goes on meanwhile; the metadata comes out of
-    /// the checkpoint itself, so the two agree.
+    /// Takes a snapshot of the current state. Entries are applied meanwhile, so the metadata is read from the
+    /// checkpoint itself and always matches it.
     pub fn build(&self, state: &StateStore) -> Result<Snapshot, StoreError> {
         let folder = self.new_folder(&self.dir)?;
         let mark = state.checkpoint(&folder.path().join(DB))?;
@@ -91,7 +91,7 @@ impl Snapshots {
         self.finish(meta, folder)
     }
 
-    /// An empty folder to receive a snapshot's files in. Goes with its last holder.
+    /// An empty directory for the files of an incoming snapshot. It is removed with its last handle.
     pub fn begin_receiving(&self) -> Result<SnapshotFiles, StoreError> {
         let folder = self.new_folder(&self.incoming)?;
         let files = SnapshotFiles(Arc::new(folder));
@@ -99,8 +99,8 @@ impl Snapshots {
         Ok(files)
     }
 
-    /// Makes received files the state and the current snapshot. The state goes first: a crash in between
-    /// leaves a newer state behind an older snapshot, which is what every applied entry does too.
+    /// Installs the received files as the state and as the current snapshot. The state goes first: a crash in between
+    /// leaves a state that is newer than the snapshot, as every applied entry does.
     pub fn install(
         &self,
         meta: &SnapshotMeta,
@@ -121,8 +121,8 @@ impl Snapshots {
         Ok(mark)
     }
 
-    /// An empty folder that goes with its last holder, unless it is kept: what was given up half done for want of room
-    /// would otherwise keep the room.
+    /// An empty directory that is removed with its last handle, unless it is kept. A snapshot that failed for lack of
+    /// space would otherwise keep using that space.
     fn new_folder(&self, within: &Path) -> Result<Folder, StoreError> {
         let path = within.join(format!("{:016x}", rand::random::<u64>()));
         fs::create_dir(&path).map_err(|source| StoreError::Io { path: path.clone(), source })?;
@@ -155,7 +155,7 @@ impl Snapshots {
     }
 }
 
-/// Reads the mark that goes with a state; a new state has none.
+/// Decodes a state's applied mark. A new state has none.
 pub fn decode_mark(bytes: Option<Vec<u8>>) -> Result<AppliedMark, StoreError> {
     match bytes {
         None => Ok(AppliedMark::default()),
@@ -193,7 +193,7 @@ mod tests {
         assert_eq!(snapshots.current().unwrap().meta, second.meta);
         let unfinished = snapshots.new_folder(&snapshots.dir).unwrap();
         drop((snapshots, second, unfinished));
-        // The first one is still being read by somebody.
+        // The first snapshot still has a reader.
         assert!(first.snapshot.db().exists());
         drop(first);
         let again = Snapshots::open(dir.path()).unwrap();

@@ -1,6 +1,8 @@
-//! A snapshot's way from the leader to a follower that is behind the log: an offer that lists the
-//! files, then their bytes, on one stream. The receiver verifies each file and syncs it before anything
-//! is installed. It keeps the table files of an interrupted transfer, and the next transfer leaves them out.
+//! Sends a snapshot from the leader to a follower that needs purged log entries.
+//!
+//! One stream carries an offer that lists the files, and then their bytes. The receiver verifies and syncs each file
+//! before it installs anything. It keeps the table files of an interrupted transfer, and the next transfer leaves them
+//! out.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt;
@@ -21,13 +23,13 @@ use crate::store::files::sync_dir;
 
 /// Bytes read, hashed and sent in one piece.
 const PIECE: usize = 256 << 10;
-/// A transfer that does not move for so long is given up.
+/// A transfer that makes no progress for this long fails.
 const STALL: Duration = Duration::from_secs(15);
 /// How long the receiver may take to install what it has received.
 const INSTALL_DEADLINE: Duration = Duration::from_secs(120);
 /// The further time for each file, which the receiver links and opens.
 const INSTALL_PER_FILE: Duration = Duration::from_millis(200);
-/// Files of one snapshot; RocksDB's tables are at least some MiB each.
+/// The most files in one snapshot. RocksDB's table files are at least a few MiB each.
 const FILES_MAX: usize = 16_384;
 
 pub type Digests = BTreeSet<[u8; 32]>;
@@ -38,7 +40,7 @@ type TableFile = (String, u64, u64, u64, SystemTime);
 /// The digests of the table files in the last offer. Those never change, and later snapshots link to most of them.
 static HASHED: Mutex<BTreeMap<TableFile, [u8; 32]>> = Mutex::new(BTreeMap::new());
 
-/// What is about to be sent.
+/// The description of a snapshot, which precedes its bytes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SnapshotOffer {
     pub(super) vote: Vote,
@@ -53,10 +55,10 @@ struct OfferedFile {
     digest: [u8; 32],
 }
 
-/// Sends a snapshot and returns what the follower says once it is installed.
+/// Sends a snapshot, and returns the follower's response after the installation.
 ///
 /// # Errors
-/// `Timeout` when the transfer stands still, `Refused` with the follower's reason, or what the stream says.
+/// `Timeout` if the transfer stalls, `Refused` with the follower's reason, or the stream's error.
 pub async fn send(connection: &Connection, vote: Vote, snapshot: &Snapshot) -> Result<SnapshotResponse, RpcError> {
     let dir = snapshot.snapshot.db();
     let list_dir = dir.clone();
@@ -128,7 +130,7 @@ fn list(dir: &Path) -> std::io::Result<Vec<OfferedFile>> {
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
         let name = entry.file_name().into_string().map_err(|_| std::io::Error::other("a file name is not UTF-8"))?;
-        // The lock is RocksDB's own, made by whoever looked into the checkpoint.
+        // RocksDB creates this lock file whenever the checkpoint is opened.
         if name == "LOCK" {
             continue;
         }
@@ -157,11 +159,11 @@ async fn send_file(stream: &mut SendStream, path: &Path, len: u64) -> Result<(),
     Ok(())
 }
 
-/// Receives the files of an offer into a folder of their own, verifies and syncs them.
+/// Receives the files of an offer into a new directory, and verifies and syncs them.
 ///
 /// # Errors
-/// `Malformed` for an offer or bytes that do not agree, `Timeout` when the transfer stands still,
-/// `Internal` when the disk fails.
+/// `Malformed` for an invalid offer or bytes that do not match it, `Timeout` if the transfer stalls, and `Internal` if
+/// the disk fails.
 pub async fn receive(
     raft: &Raft,
     offer: SnapshotOffer,
@@ -220,7 +222,7 @@ async fn receive_file(recv: &mut RecvStream, path: PathBuf, offered: &OfferedFil
     Ok(())
 }
 
-/// A name from a peer becomes a file of ours: it must not lead anywhere else.
+/// A name from a peer becomes a local file name, so it must not point outside the directory.
 fn is_plain_name(name: &str) -> bool {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
     !name.is_empty() && name.len() <= 128 && name.bytes().all(plain) && !name.starts_with('.')

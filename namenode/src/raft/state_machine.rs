@@ -1,4 +1,4 @@
-//! Committed entries become changes of the state.
+//! Applies committed log entries to the state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,15 +24,15 @@ use crate::leader::{Changed, Exports, Watches};
 use crate::store::StoreError;
 use crate::store::state::StateStore;
 
-/// Commands that one write batch of the state covers at most: after a restart the whole log behind the
-/// last write may have to be applied at once.
+/// The most commands in one write batch. After a restart, the whole log since the last write may have to be applied at
+/// once.
 const COMMANDS_MAX: usize = 4096;
 
-/// Between two looks whether there is room for a snapshot.
+/// The pause between checks for enough free space for a snapshot.
 const NO_ROOM_PAUSE: Duration = Duration::from_secs(5);
 
-/// Encoded commands that are applied on the runtime's own thread: for few, the way to another one and back takes longer
-/// than the work.
+/// Up to this many bytes of commands are applied on the runtime's own thread, because a switch to a blocking thread
+/// would take longer than the work.
 const HERE_BYTES_MAX: usize = 2 << 10;
 /// Short commands, such as those of a repair, can each read several rows from the disk while requests wait.
 const HERE_COMMANDS_MAX: usize = 8;
@@ -46,7 +46,7 @@ struct Inner {
     log: LogStore,
     snapshots: Snapshots,
     clock: Clock,
-    /// Hints for the leader's workers. Dropped when nobody keeps up: workers also look for themselves.
+    /// Hints for the leader's workers. They are dropped when the channel is full, because the workers also poll.
     events: mpsc::Sender<Event>,
     watches: Arc<Watches>,
     fail: FailStop,
@@ -90,12 +90,12 @@ impl StateMachine {
         self.0.exports.clone()
     }
 
-    /// Follows how far the log has been applied.
+    /// Subscribes to the applied position of the log.
     pub fn applied(&self) -> watch::Receiver<AppliedMark> {
         self.0.mark.subscribe()
     }
 
-    /// Runs disk work beside the runtime's threads; a failure latches and stops the node.
+    /// Runs disk work on a blocking thread. A failure sets the fail-stop latch, which stops the node.
     async fn on_disk<T: Send + 'static>(
         &self,
         what: &'static str,
@@ -111,7 +111,7 @@ impl StateMachine {
         Err(self.failed(reason))
     }
 
-    /// Latches, so that the node stops.
+    /// Sets the fail-stop latch, so that the node stops.
     fn failed(&self, reason: String) -> StorageError {
         self.0.fail.fail(reason.clone());
         StorageIOError::write_state_machine(AnyError::error(reason)).into()
@@ -119,7 +119,7 @@ impl StateMachine {
 }
 
 impl Inner {
-    /// Applies entries in order and answers each. Several entries share a write batch; a crash between
+    /// Applies entries in order, and returns the outcomes of each. Several entries share a write batch. A crash between
     /// two batches is the same as a crash between two entries.
     fn apply(&self, entries: Vec<Entry>) -> Result<Vec<Outcomes>, StoreError> {
         let mut replies = Vec::with_capacity(entries.len());
@@ -142,7 +142,8 @@ impl Inner {
                     count = commands.len();
                     has_pin = commands.iter().any(|command| pinned(command).is_some());
                     if commands.iter().any(|command| command.body == Body::CheckState) {
-                        // However the log is cut into batches, the hash is that of everything before this entry.
+                        // The hash must cover exactly the entries before this one, however the log is divided into
+                        // batches.
                         self.apply_group(std::mem::take(&mut group), &mut replies)?;
                         group.check = Some(log_id.index);
                     }
@@ -183,7 +184,7 @@ impl Inner {
         }
         next.now = group.commands.iter().map(|command| command.now).fold(next.now, Ord::max);
         let bytes = codec::encode(&next).map_err(|e| StoreError::Damaged(e.to_string()))?;
-        // Whoever remembers what changes is noted before anybody can read the new rows.
+        // The sessions that cache the changed inodes are recorded before any reader can see the new rows.
         let changed = group.commands.iter().zip(&applied.changed).map(|(command, inodes)| Changed {
             request: command.body.request(),
             inodes,
@@ -218,7 +219,7 @@ fn pinned(command: &Command) -> Option<&str> {
 #[derive(Default)]
 struct Group {
     commands: Vec<Command>,
-    /// Commands of each entry, in order.
+    /// The number of commands in each entry, in order.
     counts: Vec<usize>,
     last_applied: Option<LogId>,
     membership: Option<StoredMembership>,
@@ -250,12 +251,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let entries: Vec<Entry> = entries.into_iter().collect();
         if let Some(last) = entries.last() {
             if last.log_id.leader_id.node_id != self.0.log.node() {
-                // Nobody waits for this, but the leader does for the acknowledgement of the entries behind it, which is
-                // ready by now: its tasks are woken in the same breath.
+                // On a follower, no request waits for these entries, but the leader waits for the acknowledgement of
+                // later ones. The tasks that send it were woken at the same time, so they go first.
                 tokio::task::yield_now().await;
             }
             let disk = self.0.log.disk();
-            // Counted on a leader before it was there. If it does not get there the log's writer has said why.
+            // A leader counts an entry before it is synced, so wait for the sync. If that fails, the log writer has set
+            // the reason.
             tokio::select! {
                 biased;
                 () = disk.has(last.log_id) => {}
@@ -309,7 +311,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             Ok(())
         })
         .await?;
-        // Before the leader hears that this node has everything up to there: its log has to say so too.
+        // The log must be purged up to the snapshot before the leader learns that this node has it.
         match last {
             Some(last) => self.0.log.cut(last).await,
             None => Ok(()),

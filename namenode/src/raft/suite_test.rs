@@ -1,4 +1,4 @@
-//! openraft's own suite over our log and state.
+//! Runs openraft's storage test suite against the log and the state.
 
 use std::panic::AssertUnwindSafe;
 use std::path::Path;

@@ -36,27 +36,27 @@ pub type VoteRequest = openraft::raft::VoteRequest<u64>;
 pub type VoteResponse = openraft::raft::VoteResponse<u64>;
 pub type SnapshotResponse = openraft::raft::SnapshotResponse<u64>;
 
-/// A namenode as the membership knows it. Part of log entries, of the applied mark and of snapshots.
+/// A namenode's entry in the membership. It is part of log entries, of the applied mark and of snapshots.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredMember", into = "StoredMember")]
 pub struct Member {
-    /// Its meta plane, where clients are sent.
+    /// The address of its meta plane, to which clients are redirected.
     pub addr: SocketAddr,
-    /// What people call it. Empty in memberships of before names were kept.
+    /// Its display name. Empty in old memberships, which had no names.
     pub name: String,
-    /// Its Raft plane; `None` in memberships of before: then the configuration says where it is.
+    /// The address of its Raft plane. `None` in old memberships; the configuration then supplies it.
     pub raft_addr: Option<SocketAddr>,
 }
 
 impl Default for Member {
-    /// openraft wants one for memberships that are given as bare ids; ours never are.
+    /// openraft needs a default for memberships that are given as bare IDs, which dfs never uses.
     fn default() -> Self {
         Member { addr: SocketAddr::from(([0, 0, 0, 0], 0)), name: String::new(), raft_addr: None }
     }
 }
 
-/// A member as it is encoded. The first two variants are, byte for byte, the `SocketAddr` that was a member's only
-/// field once, so logs and snapshots of then are readable.
+/// The encoding of a member. The first two variants have the same bytes as the `SocketAddr` that was once a member's
+/// only field, so old logs and snapshots stay readable.
 #[derive(Clone, Serialize, Deserialize)]
 enum StoredMember {
     V4(SocketAddrV4),
@@ -81,9 +81,9 @@ impl From<Member> for StoredMember {
     }
 }
 
-/// What one log entry carries: encoded commands, each behind its length in four little-endian bytes.
-/// They are encoded once by the leader's batcher and decoded once by each node that applies them; log,
-/// cache and network pass the bytes on.
+/// The payload of one log entry: encoded commands, each preceded by its length in four little-endian bytes. The
+/// leader's batcher encodes them once, and each node that applies them decodes them once. The log, the cache and the
+/// network only pass the bytes on.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Batch(Bytes);
 
@@ -162,10 +162,10 @@ impl<'de> Deserialize<'de> for Batch {
     }
 }
 
-/// What applying an entry answered, one for each of its commands.
+/// The outcomes of applying an entry, one for each of its commands.
 #[derive(Default, Debug, Serialize, Deserialize)]
 pub struct Outcomes {
-    /// openraft asks for a serialisable type and never sends it: a reply goes to the proposer, on this node.
+    /// openraft requires a serialisable type but never sends it, because the proposer is on this node.
     #[serde(skip)]
     pub each: Vec<Outcome>,
 }

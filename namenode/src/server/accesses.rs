@@ -16,8 +16,8 @@ use crate::namenode::Namenode;
 /// A client commits one batch at a time, so a commit that waits also delays its other files.
 const COMMIT_WAIT: Duration = Duration::from_millis(500);
 
-/// Waits until the mounts have made way for an operation. The caller keeps the result until the operation is applied, and the
-/// caches that it outdates are invalidated.
+/// Waits until the mounts have given up the tokens that conflict with an operation. The caller keeps the result until
+/// the operation is applied and the caches that it outdates are invalidated.
 pub async fn admit_change(
     namenode: &Namenode,
     session: SessionId,
@@ -52,7 +52,7 @@ async fn admit_commit(
 ) -> Result<Vec<Access>, WireError> {
     let mut inodes = Vec::new();
     for commit in effects.commits {
-        // The mounts made way when the journal began, and may now be waiting for this commit.
+        // The mounts gave up their tokens when the journal began, and may now be waiting for this commit.
         if namenode.read(|view| rows::journal(view, commit.inode))?.is_none_or(|journal| journal.session != session) {
             inodes.push(commit.inode);
         }

@@ -18,10 +18,10 @@ use super::client;
 use crate::activity::Work;
 use crate::namenode::Namenode;
 
-/// What has to be remembered of a query or a mutation until it is answered.
+/// What the counters need to know about a query or a mutation once it is answered.
 pub struct Pending {
     work: Work,
-    /// The directory in which the reply's inode is.
+    /// The directory that contains the reply's inode.
     parent: Option<InodeId>,
     /// Names that a rename has brought from another directory.
     moved: Vec<(InodeId, Name)>,
@@ -58,7 +58,7 @@ impl Pending {
         }
     }
 
-    /// `made` is the inode that a step of a sequence creates.
+    /// `made` is the inode that a step of a batch creates.
     fn add(&mut self, op: &Op, made: Option<InodeId>) {
         let mut load = OPERATION;
         match op {

@@ -23,7 +23,7 @@ use crate::store::StoreError;
 /// How long the first election and the genesis command may take.
 const GENESIS_DEADLINE: Duration = Duration::from_secs(20);
 
-/// How often it is looked whether all datanodes were heard.
+/// How often the leader checks whether all datanodes have reported.
 const SAY_PAUSE: Duration = Duration::from_millis(50);
 
 pub async fn answer(
@@ -73,7 +73,7 @@ pub async fn answer(
         AdminRequest::SetSetting { setting, value } => super::settings::change(namenode, setting, value).await,
         AdminRequest::PurgeLog => {
             let internal = |error: StoreError| WireError::new(ErrorKind::Internal, error.to_string());
-            // It would wait for room; whoever asks wants to know that there is none.
+            // The snapshot would wait for free space, but the caller should learn that there is none.
             if !namenode.state.has_room_for_checkpoint().map_err(internal)? {
                 return Err(WireError::new(
                     ErrorKind::NoSpace,
@@ -139,8 +139,8 @@ pub async fn clients(namenode: &Namenode) -> Result<Vec<ClientStatus>, WireError
     Ok(sessions.into_iter().take(CLIENTS_MAX).map(status).collect())
 }
 
-/// Waits until this namenode has heard the datanodes, or takes them for dead: before that every replica would seem to
-/// be away to one that has just started, and leads.
+/// Waits until every datanode has sent a heartbeat or counts as dead. Before that, a leader that has just started would
+/// see every replica as unavailable.
 pub async fn datanodes_are_known(namenode: &Namenode) -> Result<(), WireError> {
     loop {
         let datanodes = namenode.read(|view| namenode.datanodes(view))?;
@@ -151,8 +151,8 @@ pub async fn datanodes_are_known(namenode: &Namenode) -> Result<(), WireError> {
     }
 }
 
-/// Forms the group and writes the cluster into its log. If the process dies between the two, the same
-/// request finishes what it began; a cluster that exists is never touched.
+/// Forms the group, and writes the cluster's genesis into its log. If the process dies between the two steps, repeating
+/// the request completes it. An existing cluster is never changed.
 async fn initialize(
     namenode: &Arc<Namenode>,
     cluster: ClusterId,
@@ -221,8 +221,8 @@ async fn initialize(
     Ok(())
 }
 
-/// A group is formed of namenodes that are all there and all empty. Two that have lost their disks would otherwise
-/// begin the cluster anew while the third one, with all that was ever acknowledged, is only away.
+/// A group is formed only if all its namenodes are reachable and empty. Otherwise two that have lost their disks could
+/// start a new cluster while the third, which has all acknowledged changes, is merely down.
 fn all_are_empty(namenode: &Namenode, ids: &BTreeSet<u64>) -> Result<(), WireError> {
     for id in ids {
         match namenode.consensus.presence(*id) {
@@ -241,7 +241,7 @@ fn all_are_empty(namenode: &Namenode, ids: &BTreeSet<u64>) -> Result<(), WireErr
     Ok(())
 }
 
-/// Whether the group is ours and its log holds no genesis: the request died half way before.
+/// Whether the group has these members and no genesis, which means that an earlier request failed halfway.
 fn has_no_cluster(namenode: &Namenode, members: &BTreeMap<u64, raft::Member>) -> Result<bool, WireError> {
     let exists = namenode.read(rows::config)?.is_some();
     Ok(!exists && namenode.consensus.standing().members == *members)

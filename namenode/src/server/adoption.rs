@@ -18,7 +18,7 @@ pub const PATIENCE: Duration = Duration::from_millis(500);
 /// Replicas of one report or heartbeat that are proposed at a time, so that they share log entries.
 const PARALLEL: usize = 64;
 
-/// A chunk with the epoch and the length that a datanode has of it.
+/// A chunk, with the epoch and the length of a datanode's replica.
 pub type Replica = (ChunkId, Epoch, u32);
 
 pub fn copy_of(outcome: &Outcome) -> Option<Replica> {
@@ -57,7 +57,7 @@ pub fn verify_first(namenode: &Namenode, node: NodeId, replica: &ReplicaReport) 
     is_verified
 }
 
-/// Commits the complete replicas that a block report has brought to light.
+/// Commits the complete replicas that a block report has revealed.
 pub async fn replicas_found(namenode: &Namenode, node: NodeId, replicas: Vec<Replica>) {
     let each = |replica| async move {
         adopt(namenode, node, replica).await;

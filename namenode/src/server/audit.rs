@@ -15,7 +15,7 @@ use super::describe::Description;
 use crate::audit::{Outcome, Record};
 use crate::namenode::Namenode;
 
-/// Characters of a request's text that are logged.
+/// The most characters of a request's text that are logged.
 const DETAIL_MAX: usize = 512;
 
 /// What the log needs of a request once it is answered.

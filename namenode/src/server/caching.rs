@@ -41,7 +41,7 @@ pub async fn watched_query(
         let files = answer.as_ref().map(accesses::files_in).unwrap_or_default();
         lease = lease.filter(|_| accesses::may_cache(namenode, session, files));
         if lease.is_some() && namenode.watches.writes() != writes {
-            // What was read before the session was noted may have changed in between unseen.
+            // The rows may have changed between the first read and the cache registration.
             answer = read(namenode, holder, session, &caller, &query).await?;
             lease = lease.filter(|_| cacheable(&query, &answer).is_some_and(|again| again == shown));
         }
@@ -93,8 +93,8 @@ fn shown<'a>(others: impl IntoIterator<Item = InodeId>, targets: impl IntoIterat
     shown
 }
 
-/// What these names lead to and what their directories are, as an answer to be remembered: the session need not ask
-/// for what its own change has made it forget. `None` if it may not remember it, or may not see all of it.
+/// The entries for these names, with their directories, for the session to cache. It then need not ask again for what
+/// its own change has invalidated. `None` if it may not cache them, or may not see all of them.
 pub async fn tell(
     namenode: &Arc<Namenode>,
     holder: NodeId,
@@ -120,7 +120,7 @@ pub async fn tell(
     let Some(lease) = namenode.watches.watch((session, life), &shown, false, namenode.lease(now), now) else {
         return Ok(None);
     };
-    // As in `watched_query`: what was read before the session was noted may have changed in between unseen.
+    // As in `watched_query`, the rows may have changed between the first read and the cache registration.
     if namenode.watches.writes() != writes {
         match look()?.filter(|told| concerned(told) == shown) {
             Some(again) => told = again,
@@ -176,7 +176,7 @@ pub async fn stream(namenode: &Namenode, session: SessionId, mut send: SendStrea
         while let Some(invalidation) = invalidations.recv().await {
             send.send(&invalidation).await?;
         }
-        // Another stream took this one's place, or it did not keep up.
+        // Another stream has replaced this one, or the session did not keep up.
         Ok::<_, RpcError>(())
     };
     let hear = async {

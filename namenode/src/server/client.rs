@@ -32,7 +32,7 @@ use crate::server::migration::pause;
 use crate::server::placement::{allocation_turn, place};
 use crate::server::{accesses, caching, moves, opens, queues, tokens, write_behind};
 
-/// A session's description, for people.
+/// The longest description of a session.
 const DESCRIPTION_MAX: usize = 255;
 
 /// A path of up to this many names is resolved without a hop to another thread.
@@ -60,8 +60,8 @@ pub async fn open_session(
     }
 }
 
-/// Notes that a session's client is there. That its session has ended it is told only by a leader that certainly leads: one
-/// of before may not have heard of the session for long, or never.
+/// Renews the session's lease. Only a confirmed leader reports that the session has ended, because a deposed one may
+/// not have heard from the session for a long time, or ever.
 pub async fn heard(namenode: &Namenode, holder: NodeId, session: SessionId) -> Result<(), WireError> {
     namenode.leading()?;
     // This check comes first, because the copy can end the session. A refused request still renews the lease.
@@ -87,8 +87,8 @@ fn await_replay(namenode: &Namenode, session: SessionId) -> Result<(), WireError
     Err(WireError::new(ErrorKind::Unavailable, format!("the leader is recovering what session {session} has synced")))
 }
 
-/// What a leader of before prolongs is ended by its successor, so the client is told only by one that certainly leads. It is
-/// noted all the same: while no majority is there nobody can be told, and the client is not to blame.
+/// Only a confirmed leader acknowledges a renewal, because a successor would end a lease that a deposed leader had
+/// extended. The renewal is recorded even without a majority, since the client is not at fault.
 pub async fn renew(namenode: &Namenode, holder: NodeId, session: SessionId) -> Result<MetaReply, WireError> {
     heard(namenode, holder, session).await?;
     namenode.read_barrier().await?;
@@ -111,7 +111,7 @@ pub struct Mutation {
     pub acked_below: u64,
     pub caller: Caller,
     pub op: Op,
-    /// Of the session's watch stream. Who names it is told more than the reply.
+    /// The number of the session's cache stream. A client that sends it also gets the cache updates with the reply.
     pub life: Option<u64>,
     /// The session's machine.
     pub from: IpAddr,
@@ -142,8 +142,8 @@ pub async fn resume_call(
     Ok(MetaReply::Mutated(reply))
 }
 
-/// Carries out a mutation exactly once, when every directory and file that it touches and another session has for itself is
-/// shared.
+/// Performs a mutation exactly once, after recalling other sessions' delegations on the directories and files that it
+/// touches.
 pub async fn mutate(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutation) -> Result<MetaReply, WireError> {
     let groups = super::groups::access::affected_by(namenode, &mutation.op)?;
     let reply = mutate_recalling(namenode, holder, mutation).await?;
@@ -186,7 +186,7 @@ async fn mutate_recalling(
         }
         if recall.shared(in_the_way).await? {
             match mutate_once(namenode, holder, mutation.clone()).await {
-                // Made by another session in between.
+                // Another session got a delegation in the meantime.
                 Err(error) if error.kind == ErrorKind::Private => {}
                 outcome => {
                     if shows_what_was(&outcome) {
@@ -201,13 +201,13 @@ async fn mutate_recalling(
     }
 }
 
-/// Whether nothing was changed, and whoever asked learns from that what others have done. As with the answer to a query,
-/// nobody may still believe what was before.
+/// Whether the mutation changed nothing, so that its reply reveals other clients' changes. As with a query, the reply
+/// must wait until no cache has the older state.
 fn shows_what_was(outcome: &Result<MetaReply, WireError>) -> bool {
     matches!(outcome, Err(_) | Ok(MetaReply::Mutated(OpReply::Made { created: false, .. })))
 }
 
-/// The inodes that an operation names, and those that its names lead to.
+/// The inodes that an operation names, and the targets of its names.
 fn concerned(view: &dyn dfs_meta::View, touched: &Touched<'_>) -> Result<Vec<InodeId>, dfs_meta::Fault> {
     let mut inodes = touched.inodes.clone();
     for (parent, name) in &touched.names {
@@ -217,8 +217,8 @@ fn concerned(view: &dyn dfs_meta::View, touched: &Touched<'_>) -> Result<Vec<Ino
     Ok(inodes)
 }
 
-/// As `mutate`, but does not wait until a file with another session's journal is shared: the client commits one thing after
-/// the other, and that session may be waiting for one of them. It comes again.
+/// As `mutate`, but does not wait for the recall of another session's journal. The client sends its commits one at a
+/// time, and that session may be waiting for one of them. The client retries instead.
 async fn commit(
     namenode: &Arc<Namenode>,
     holder: NodeId,
@@ -277,8 +277,8 @@ fn check_mutation(
     Ok(Ok(Checked { has_migrations, needs_count, target }))
 }
 
-/// One attempt at a mutation: checks who asks, completes the command, replicates it, and signs
-/// what the reply promises.
+/// One attempt at a mutation. It checks the sender, completes and replicates the command, and signs the grants and
+/// capabilities in the reply.
 async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutation) -> Result<MetaReply, WireError> {
     let Mutation { id, acked_below, caller, mut op, life, from, origin } = mutation;
     namenode.leading()?;
@@ -336,7 +336,8 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
     let admitted = placed.and_then(|placement| Ok((placement, write_behind::admit(namenode, id.session, &op)?)));
     let (placement, allocating) = match admitted {
         Ok(admitted) => admitted,
-        // Carried out under a leader that could not say so: it is answered again, whatever there is no room for by now.
+        // An earlier leader applied the request but could not reply. It gets its stored reply, even if there is no
+        // space now.
         Err(_) if namenode.read(|view| rows::has_reply(view, id))? => (Vec::new(), None),
         Err(error) => return Err(error).inspect_err(refused),
     };
@@ -344,7 +345,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         Op::Delegate(request) => Some(Box::new(super::delegations::prepare(namenode, id, request).await?) as Kept),
         _ => None,
     };
-    // Both count until the command is decided, also if nobody waits for it so long.
+    // Both guards last until the command is decided, even if the caller stops waiting.
     let making = opened.map(|name| Arc::new(namenode.opens.making(name)));
     let (kept, command): (Option<Kept>, _) = match unlinked {
         Some(name) => {
@@ -433,13 +434,13 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
     })
 }
 
-/// Refuses what makes the state grow while a namenode's disk is nearly full. What was begun is finished, and
-/// whatever may make room goes on.
+/// Refuses changes that grow the state while a namenode's disk is nearly full. Changes that complete earlier work or
+/// may free space still go ahead.
 fn require_room(namenode: &Namenode, grows: bool) -> Result<(), WireError> {
     if grows { namenode.process.reserve.admit_growth() } else { Ok(()) }
 }
 
-/// Answers a read from rows that hold everything committed before it came.
+/// Answers a query from rows that include everything committed before it arrived.
 pub async fn query(
     namenode: &Arc<Namenode>,
     holder: NodeId,
@@ -459,7 +460,7 @@ pub async fn query(
     answer.map(MetaReply::Answer)
 }
 
-/// Waits until nobody believes anything older than this answer.
+/// Waits until no session can use cache entries that are older than this answer.
 pub(super) async fn settled(namenode: &Namenode, query: &Query, answer: &Result<Answer, WireError>) {
     let mut inodes: Vec<InodeId> = query.inode().into_iter().collect();
     match answer {
@@ -473,8 +474,8 @@ pub(super) async fn settled(namenode: &Namenode, query: &Query, answer: &Result<
     namenode.watches.settled(&inodes).await;
 }
 
-/// Whether the session may ask, and everything committed so far is in the rows. What is left of the question: of files
-/// that would only be opened on the way those that can be opened now.
+/// Checks that the session may send the query, and waits until the rows include everything committed so far. Returns
+/// the query without the prefetched files that cannot be opened at once.
 pub(super) async fn admit_query(
     namenode: &Namenode,
     holder: NodeId,
@@ -574,13 +575,13 @@ pub(super) async fn read(
                 });
             }
         }
-        // What is read next is read under a lease of its own.
+        // The next read needs its own confirmation of the leadership.
         namenode.read_barrier().await?;
     }
 }
 
-/// A client could not read a replica. What it says is not believed but looked into: the node reads the
-/// replica again and answers in its next heartbeats.
+/// Handles a client's report that it could not read a replica. The leader does not trust the report: the datanode
+/// verifies the replica, and sends the result in a later heartbeat.
 pub async fn report_bad(
     namenode: &Arc<Namenode>,
     chunk: ChunkId,

@@ -1,4 +1,4 @@
-//! Heartbeats and reports of datanodes, and the orders that go back.
+//! Handles the heartbeats and reports of datanodes, and replies with orders.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -25,17 +25,17 @@ use crate::leader::{JournalAnswer, Task};
 use crate::namenode::{Agreement, Namenode};
 use crate::raft::machine_time;
 
-/// Open replicas and order outcomes in one heartbeat.
+/// The most open replicas and order outcomes in one heartbeat.
 const ITEMS_MAX: usize = 4096;
-/// Disks of one node.
+/// The most volumes on one datanode.
 const VOLUMES_MAX: usize = 256;
-/// Bad replicas that one block report has verified again. The report is repeated while its shard differs.
+/// The most bad replicas whose verification one block report orders. The report is repeated while its shard differs.
 const RETURNED_MAX: usize = 4;
 
-/// How long a datanode is left waiting for orders before it is to ask again.
+/// How long a datanode's request for orders waits before the datanode has to ask again.
 const AWAIT_ORDERS: Duration = Duration::from_secs(10);
 
-/// The peer's certificate says which node it is; no message names one.
+/// The peer's certificate identifies the datanode; the messages do not name it.
 pub async fn answer(
     namenode: &Arc<Namenode>,
     connection: &Connection,
@@ -117,7 +117,7 @@ async fn heartbeat_came(
     if namenode.in_safe_mode() {
         super::safe_mode::note_open(namenode, &heartbeat.open)?;
     } else if !heartbeat.open.is_empty() && namenode.term.reports.is_time_for_open(node, now) {
-        // What comes of it waits for the next heartbeat, and not this one for it.
+        // This heartbeat does not wait for the check. The resulting orders go with the next one.
         let (namenode, open) = (namenode.clone(), heartbeat.open);
         tokio::spawn(async move {
             if let Err(error) = look_at_open(&namenode, node, open).await {
@@ -144,15 +144,15 @@ async fn heartbeat_came(
     let is_backed_up = namenode.term.orders.is_backed_up(node) || namenode.term.board.is_committing_for(node);
     let want_shards = match heartbeat.scanned {
         true => namenode.term.reports.compare(node, &heartbeat.digests, &counted, is_backed_up, now),
-        // Nothing may be concluded from what a node that is still scanning does not list.
+        // A datanode that is still scanning its disks may have replicas that it does not list yet.
         false => Vec::new(),
     };
     let orders = take_orders(namenode, node, heartbeat.scanned, now)?;
     Ok(HeartbeatReply { leading: true, term, orders, keys, want_shards, received, sent: machine_time() })
 }
 
-/// The oldest orders of a node, without deletions that may no longer be given. Those are forgotten: what the node has is
-/// judged anew when it says so again.
+/// The oldest orders of a datanode, without the deletions that are no longer safe. Those are dropped, and the replicas
+/// are judged again when the datanode next reports them.
 fn take_orders(namenode: &Namenode, node: NodeId, scanned: bool, now: Instant) -> Result<Vec<Order>, WireError> {
     let mut orders = namenode.term.orders.take(node, ORDERS_MAX);
     if namenode.in_safe_mode() {
@@ -168,7 +168,7 @@ fn take_orders(namenode: &Namenode, node: NodeId, scanned: bool, now: Instant) -
         Order::Delete { chunk, .. } => Some(*chunk),
         _ => None,
     };
-    // First of all, so that none of these replicas comes to count meanwhile.
+    // This comes first, so that none of these replicas is adopted in the meantime.
     for chunk in orders.iter().filter_map(deleted) {
         namenode.term.board.deletion_handed_out(chunk, node, now);
     }
@@ -192,7 +192,7 @@ fn take_orders(namenode: &Namenode, node: NodeId, scanned: bool, now: Instant) -
     Ok(given)
 }
 
-/// Has nodes read replicas of which it is not clear whether they have them.
+/// Orders datanodes to verify replicas whose existence is in doubt.
 pub fn ask_to_verify(namenode: &Namenode, doubtful: Vec<(NodeId, ChunkId, Epoch)>) {
     for (node, chunk, epoch) in doubtful {
         if namenode.term.board.may_ask(chunk, node, Instant::now()) {
@@ -201,10 +201,11 @@ pub fn ask_to_verify(namenode: &Namenode, doubtful: Vec<(NodeId, ChunkId, Epoch)
     }
 }
 
-/// Whether a node may be told now to delete its replica: if the chunk is gone, or another node has a good one that counts.
-/// The order may have waited for days while this node was dead, and those that made its replica superfluous may have died
-/// since. Where all that keeps it is that the others go on differing from the rows, in whatever chunk of a shard, they are to
-/// be asked: `doubtful`.
+/// Whether a datanode may be ordered now to delete its replica. That is so if the chunk is deleted, or if another
+/// datanode has a good replica that the row counts. The order may have waited for days while this datanode was dead,
+/// and the datanodes that made its replica redundant may have died since. If the only obstacle is that their shard
+/// digests keep differing from the rows, which any chunk of the shard can cause, one of them is added to `doubtful` for
+/// verification.
 fn may_delete(
     namenode: &Namenode,
     view: &dyn View,
@@ -215,12 +216,12 @@ fn may_delete(
     doubtful: &mut Vec<(NodeId, ChunkId, Epoch)>,
 ) -> Result<bool, Fault> {
     let Some(row) = rows::chunk(view, chunk)?.filter(|row| !row.is_written_off()) else { return Ok(true) };
-    // A node that is still reading its disks would keep the order until that is done.
+    // A datanode that is still scanning its disks would hold the order until the scan ends.
     if !scanned || row.replicas.contains(&node) {
         return Ok(false);
     }
     let (shard, now) = (digest_shard(chunk), Instant::now());
-    // The counted replica may be this very file, on a disk whose former datanode has not been missed yet.
+    // The counted replica may be this very file, on a disk whose former datanode does not count as silent yet.
     let gained = namenode.nodes.gained_volume(node);
     if gained.is_some_and(|at| now < at + 2 * namenode.process.config.timers.patience().suspect) {
         return Ok(false);
@@ -254,7 +255,7 @@ fn check(heartbeat: &Heartbeat) -> Result<(), WireError> {
         .ok_or_else(|| WireError::new(ErrorKind::Malformed, "the heartbeat has too many items or an unusable address"))
 }
 
-/// Makes the node known, or known at its new address.
+/// Registers the datanode, or its new address.
 async fn register(namenode: &Arc<Namenode>, node: NodeId, heartbeat: &Heartbeat) -> Result<(), WireError> {
     let known = namenode.read(|view| rows::datanode(view, node))?;
     if known.is_none_or(|row| row.addr != heartbeat.addr) {
@@ -264,8 +265,9 @@ async fn register(namenode: &Arc<Namenode>, node: NodeId, heartbeat: &Heartbeat)
     Ok(())
 }
 
-/// Has replicas deleted whose writer has gone on without them, and those of chunks that are gone. The others may have been
-/// sealed a moment ago: a replica that was left out is all that a disk has of what was synced, until they are as well.
+/// Orders the deletion of open replicas that their writer has dropped, or whose chunks are deleted. It waits until the
+/// counted replicas are confirmed as sealed, because until then a dropped replica may be the only durable copy of
+/// synced data.
 async fn look_at_open(namenode: &Arc<Namenode>, node: NodeId, open: Vec<ReplicaReport>) -> Result<(), WireError> {
     namenode.read_barrier().await?;
     let judge = namenode.clone();
@@ -315,7 +317,7 @@ async fn look_at_open(namenode: &Arc<Namenode>, node: NodeId, open: Vec<ReplicaR
     Ok(())
 }
 
-/// Takes in how an order ended.
+/// Handles the outcome of an order.
 fn outcome_came(namenode: &Namenode, node: NodeId, outcome: Outcome, has_failed_volume: bool) {
     match outcome {
         // See `adoption`.
@@ -360,7 +362,7 @@ fn outcome_came(namenode: &Namenode, node: NodeId, outcome: Outcome, has_failed_
                 namenode.term.board.found_bad(chunk, node, epoch, Some(len));
             }
         }
-        // One that is not sealed yet is read as well.
+        // A replica that is not sealed yet can be verified too.
         Outcome::Verified { chunk, epoch, .. } => match sealed_row(namenode, chunk, epoch) {
             Some(_) => namenode.term.board.was_read(chunk, node, Instant::now()),
             None => namenode.term.board.found_good(chunk, node),
@@ -396,7 +398,7 @@ fn gathered(namenode: &Namenode, node: NodeId, chunk: ChunkId, answer: Result<u6
     namenode.compaction_wanted.notify_one();
 }
 
-/// Whether a node's replica counts, for a sealed chunk of this epoch.
+/// Whether the chunk is sealed with this epoch, and its row counts the datanode's replica.
 fn counts(namenode: &Namenode, node: NodeId, chunk: ChunkId, epoch: Epoch) -> bool {
     sealed_row(namenode, chunk, epoch).is_some_and(|row| row.replicas.contains(&node))
 }
@@ -406,7 +408,7 @@ fn sealed_row(namenode: &Namenode, chunk: ChunkId, epoch: Epoch) -> Option<rows:
     row.filter(|row| row.is_sealed() && row.epoch == epoch)
 }
 
-/// Has a node read its replica again, if it counts.
+/// Orders a datanode to verify its replica, if the row counts it.
 fn verify(namenode: &Namenode, node: NodeId, chunk: ChunkId, epoch: Epoch) {
     let Ok(Some(row)) = namenode.read(|view| rows::chunk(view, chunk)) else {
         return;
@@ -416,14 +418,14 @@ fn verify(namenode: &Namenode, node: NodeId, chunk: ChunkId, epoch: Epoch) {
     }
 }
 
-/// Whether a replica is about to go, which must not come to count meanwhile, or to come.
+/// Whether a replica is being copied or is about to be deleted. It must not be adopted before the deletion.
 fn is_changing(namenode: &Namenode, node: NodeId, chunk: ChunkId) -> bool {
     namenode.term.orders.will_delete(node, chunk)
         || namenode.term.board.is_being_deleted(chunk, node)
         || namenode.term.board.copy_under_way(chunk, node)
 }
 
-/// Judges a whole report of one shard against the rows.
+/// Compares the complete report of one shard with the rows.
 async fn report_came(
     namenode: &Arc<Namenode>,
     node: NodeId,
@@ -436,7 +438,7 @@ async fn report_came(
     if sum != digest || report.iter().any(|replica| digest_shard(replica.chunk) != usize::from(shard)) {
         return Err(WireError::new(ErrorKind::Malformed, "the block report does not match its digest"));
     }
-    // The rows must be at least as new as what the node was told by anybody.
+    // The rows must be at least as new as any order that the datanode has had from any leader.
     namenode.read_barrier().await?;
     let returned = report.iter().filter(|replica| replica.sealed && namenode.term.board.is_bad(replica.chunk, node));
     ask_to_verify(namenode, returned.take(RETURNED_MAX).map(|replica| (node, replica.chunk, replica.epoch)).collect());
@@ -480,7 +482,7 @@ async fn report_came(
             Verdict::Seal { epoch, len } => {
                 namenode.term.orders.push(node, Order::Seal { chunk, epoch, len });
             }
-            // It may have been left out of a seal a moment ago, and has to wait: `look_at_open`.
+            // A seal may have just left this replica out. `look_at_open` deletes it when that is safe.
             Verdict::Delete { .. } if !replica.sealed => {}
             Verdict::Delete { epoch } => {
                 namenode.term.board.deletion_ordered(chunk, node, Instant::now());

@@ -1,4 +1,4 @@
-//! What administrators ask of datanodes: another duty, a scrub now, to be about equally full.
+//! Administrators' requests about datanodes: admin states, scrubs and balancing.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,11 +21,11 @@ use super::scans;
 use crate::namenode::{Namenode, REPAIR_PROPOSALS_MAX};
 use crate::workers::loss_plan;
 
-/// Plans a change and, unless it is only to be looked at, makes it.
+/// Plans a change of admin state, and makes it unless this is a dry run.
 ///
 /// # Errors
-/// The plan's refusal; `NotEmpty` for a removal that would lose data; `Unavailable` for the second of two changes
-/// at a time.
+/// The plan's refusal; `NotEmpty` for a removal that would lose data; `Unavailable` for the second of two concurrent
+/// changes.
 pub async fn change(
     namenode: &Arc<Namenode>,
     caller: &mut SendStream,
@@ -145,11 +145,11 @@ pub async fn accept_loss(
     Ok(accepted)
 }
 
-/// Has datanodes verify everything again. The wish travels with the next heartbeat's answer and is kept by the
-/// datanode; what comes back with the heartbeats shows how far it is.
+/// Orders datanodes to verify all their replicas now. The order goes with the reply to the next heartbeat, and the
+/// datanode keeps it. Later heartbeats report the progress.
 ///
 /// # Errors
-/// `NotFound` for a node that is not registered, `Unavailable` for one that does not answer.
+/// `NotFound` for a datanode that is not registered, `Unavailable` for one that does not answer.
 pub async fn scrub(namenode: &Arc<Namenode>, nodes: Vec<NodeId>) -> Result<AdminReply, WireError> {
     namenode.leading()?;
     let known = namenode.read(|view| namenode.datanodes(view))?;
@@ -174,10 +174,10 @@ pub async fn scrub(namenode: &Arc<Namenode>, nodes: Vec<NodeId>) -> Result<Admin
     Ok(AdminReply::Done)
 }
 
-/// Says when chunks are moved from full datanodes to empty ones. What is under way is still carried out.
+/// Sets when chunks are moved from full datanodes to emptier ones. Moves in progress still complete.
 ///
 /// # Errors
-/// `InvalidArgument` for a threshold that nobody can want.
+/// `InvalidArgument` for a threshold that is out of range.
 pub async fn set_balance(namenode: &Arc<Namenode>, wanted: Balance) -> Result<AdminReply, WireError> {
     namenode.leading()?;
     namenode.propose(Body::SetBalance(wanted)).await?;

@@ -29,7 +29,7 @@ pub async fn evict(namenode: &Arc<Namenode>, session: SessionId) -> Result<Evict
     namenode.propose(Body::Forfeit(session)).await?;
     let (buffers, locked) =
         namenode.read_long(move |view| Ok((buffering(view, session)?, rows::locked_inodes(view, session)?))).await?;
-    // The session of a silent client may expire during the wait, and take this knowledge with it.
+    // The session of a silent client may expire during the wait, after which this can no longer be read.
     let mut at_risk = buffered(namenode, session).await?;
     let can_ask = buffers != Buffering::Unknown || namenode.watches.is_open(session);
     let (until, mut was_asked, mut is_idle) = (Instant::now() + FLUSH, false, false);

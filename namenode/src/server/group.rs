@@ -41,7 +41,7 @@ pub async fn show(namenode: &Arc<Namenode>) -> Result<GroupStatus, WireError> {
     let me = namenode.process.config.node;
     let one = |(id, member): (&u64, &Member)| {
         let own = *id == me;
-        // A membership of before names: the configuration knows them.
+        // An old membership has no names, so they come from the configuration.
         let configured = namenode.process.config.peer(*id).filter(|_| member.name.is_empty()).unwrap_or_default();
         GroupMember {
             node: NodeId(*id),
@@ -74,7 +74,7 @@ fn change(namenode: &Namenode, standing: &Standing) -> Option<String> {
     namenode.changes.words().or_else(half_done)
 }
 
-/// What a member is in a group whose voters are being changed, or are not.
+/// A member's role, also during a change of the voters.
 fn role(standing: &Standing, id: u64) -> MemberRole {
     match &standing.voters[..] {
         [.., last] if last.contains(&id) => MemberRole::Voter,

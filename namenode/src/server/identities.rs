@@ -29,7 +29,7 @@ pub async fn admit(namenode: &Namenode, node: NodeId, source: IpAddr, heartbeat:
     let refused = if heartbeat.addr == addr { SocketAddr::new(source, addr.port()) } else { heartbeat.addr };
     match namenode.identities.decide(node, claimant, (addr, response), patience, Instant::now()) {
         Admission::Admitted => return Ok(()),
-        // One namenode has the last word, so that the two processes are never both told to exit.
+        // Only one namenode makes the final decision, so that the two processes are never both told to exit.
         Admission::Refused if namenode.group().is_first() => {
             let duplicate = Duplicate { role: Role::Datanode, node, running: addr, refused };
             namenode.consensus.claims().refusals.note(duplicate);

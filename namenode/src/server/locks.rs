@@ -1,4 +1,4 @@
-//! Waiting for a lock. Taking it is a mutation like every other.
+//! Waits for an advisory lock. Taking the lock is an ordinary mutation.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -16,11 +16,12 @@ use crate::leader::{self, Verdict};
 use crate::namenode::Namenode;
 use crate::server::client::heard;
 
-/// After so long a session is asked again for a delegation.
+/// The interval at which the recall of a lock delegation is repeated.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
-/// Answers when the claim has a chance, or when the time is over. It may look at old rows: the mutation that follows
-/// decides, and that only costs it a try. But a leader of before must not keep anybody waiting for a lock that is free.
+/// Replies when the claim may succeed, or when the wait times out. Outdated rows cost the client only one attempt,
+/// because the mutation that follows decides. A deposed leader, however, must not keep a client waiting for a lock that
+/// is free.
 pub async fn wait(
     namenode: &Arc<Namenode>,
     client: NodeId,
@@ -43,7 +44,7 @@ pub async fn wait(
     // This request outlives a wait that its client has cancelled, and must not put the claim back into the queue.
     while let Some(changed) = waits.renew(inode, holder, &claim, Instant::now()) {
         let mut changed = pin!(changed.notified());
-        // Counts what happens from here on, so that nothing is missed between the look and the wait.
+        // Register first, so that no notification is missed between the check and the wait.
         changed.as_mut().enable();
         let touched = Touched { locks: vec![inode], ..Touched::default() };
         let delegated = namenode.read(|view| private::in_the_way(view, session, &touched))?;
@@ -64,7 +65,7 @@ pub async fn wait(
                 // Requests that cannot wait get the delegation from each other, so this one joins their queue.
                 return Ok(MetaReply::Done);
             }
-            // Only with the delegation come the locks that there are.
+            // The leader learns the current locks only when the delegation is returned.
             leader::recall_all(namenode, delegated);
             recheck = ASK_AGAIN;
         }
@@ -72,7 +73,7 @@ pub async fn wait(
         if left.is_zero() {
             break;
         }
-        // Woken or not, the rows are looked at again.
+        // The rows are checked again after a notification or a timeout.
         let _ = tokio::time::timeout(left.min(recheck), changed).await;
         namenode.leading()?;
     }

@@ -1,4 +1,4 @@
-//! What clients say of the files they have open, and who holds what has lost its name.
+//! Handles the clients' reports of their open files, and tracks the holders of unlinked inodes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,16 +18,17 @@ use crate::namenode::Namenode;
 use crate::raft::Kept;
 use crate::server::client::heard;
 
-/// Inodes in one command.
+/// The most inodes in one command.
 const CHANGES_MAX: usize = 256;
 
-/// Holders that one command names, 8 bytes each, before the next inode: thousands of sessions may have a file open.
+/// A command takes no further inode once it names this many holders, of 8 bytes each. Thousands of sessions may have
+/// one file open.
 const JOINS_MAX: usize = 65_536;
 
 /// How long the leader waits for the creation of an inode. A client that has made it sends its changes at once.
 const CREATION_WAIT: Duration = Duration::from_secs(5);
 
-/// Files that a session has closed. What it held of them goes.
+/// Handles the files that a session has closed, and releases the unlinked ones that it held.
 pub async fn closed(
     namenode: &Arc<Namenode>,
     client: NodeId,
@@ -93,7 +94,7 @@ pub async fn await_creation(namenode: &Arc<Namenode>, session: SessionId, inode:
     Ok(())
 }
 
-/// A page of what a session has open.
+/// Handles one page of a session's open files.
 pub async fn announce(
     namenode: &Arc<Namenode>,
     client: NodeId,
@@ -104,7 +105,7 @@ pub async fn announce(
     heard(namenode, client, session).await?;
     namenode.opens.announced(session, &inodes, last)?;
     if last {
-        // What it closed while nobody listened.
+        // Release the unlinked files that the session closed without any leader learning of it.
         let held = namenode.read(|view| rows::orphans(view, session, usize::MAX))?;
         let closed = held.into_iter().filter(|inode| !namenode.opens.is_open(session, *inode));
         leave(namenode, closed.map(|inode| (inode, session)).collect()).await?;
@@ -112,15 +113,15 @@ pub async fn announce(
     Ok(MetaReply::Done)
 }
 
-/// Notes that a command has found or made a file and opened it for a session. Nobody knew which file that would be
-/// before, so its names may be gone by now, and the file with them.
+/// Records that a command has found or created a file and opened it for a session. The inode was not known in advance,
+/// so the file may have been unlinked and deleted by now.
 ///
 /// # Errors
-/// `Stale` if it is: whoever asked may ask again, with a new request, for what the name leads to then.
+/// `Stale` if the file is gone. The client may send a new request to open the name again.
 pub async fn opened(namenode: &Arc<Namenode>, session: SessionId, inode: InodeId) -> Result<(), WireError> {
-    // From here on every removal knows of it; what those under way have done shows in the rows.
+    // Every later removal sees this open, and the rows show the result of those that were in progress.
     namenode.opens.open(session, inode).await?;
-    // It may have been delegated in between, and the steps of its holder do not keep it for other sessions.
+    // The file may have been delegated in the meantime, and the holder's changes do not keep it for other sessions.
     let (mut recall, touched) = (Recall::new(namenode), Touched { inodes: vec![inode], ..Touched::default() });
     let held_by_others = |view: &dyn dfs_meta::View| {
         Ok(private::in_the_way(view, session, &touched)?.into_iter().filter(|(_, holder)| *holder != session).collect())
@@ -134,8 +135,8 @@ pub async fn opened(namenode: &Arc<Namenode>, session: SessionId, inode: InodeId
     Ok(())
 }
 
-/// The removal of a name until it is decided. While it lasts nobody opens the inode that was seen behind the name;
-/// when it is over, whoever has closed that inode on the way no longer holds it.
+/// A guard for the removal of a name, held until the command is decided. It delays opens of the inode that the name
+/// had. When it is dropped, the sessions that have closed the inode in the meantime release it.
 pub struct Removal {
     namenode: Arc<Namenode>,
     guard: Option<Removing>,
@@ -158,27 +159,27 @@ impl Drop for Removal {
     }
 }
 
-/// After an inode has become an orphan: whoever closed it on the way no longer holds it. Called while nobody can open
-/// it, and until they have let go nobody can: an open in between would be answered, and the file gone.
+/// Releases a newly unlinked inode for the holders that closed it during the removal. Opens stay blocked from before
+/// the call until the release is done. Otherwise an open could succeed on a file that is then deleted.
 fn recheck(namenode: &Arc<Namenode>, inode: InodeId, holders: Vec<SessionId>) {
     let held: Vec<_> = holders.into_iter().map(|session| (inode, session)).collect();
     let leaving = namenode.opens.leaving(&held);
     if leaving.is_empty() {
         return;
     }
-    // Without a runtime this process ends, and the next leader asks everybody.
+    // Without a runtime this process is ending, and the next leader asks all sessions for their open files.
     let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
     let namenode = namenode.clone();
     runtime.spawn(async move {
         if let Err(error) = let_go(&namenode, leaving).await {
-            // The next announcement of the session, or its end, does it.
+            // The session's next announcement, or its end, releases the inode.
             crate::workers::log_retry(&format!("cannot release unlinked inode {inode}"), &error);
         }
     });
 }
 
-/// Decides about inodes that lost their names while it was not known who had them open. Returns whether
-/// there were any.
+/// Decides the holders of inodes that were unlinked while the open files were not all known. Returns whether there were
+/// any.
 pub async fn settle(namenode: &Arc<Namenode>) -> Result<bool, WireError> {
     let mut inodes = namenode.read(|view| rows::orphans(view, UNDECIDED, CHANGES_MAX))?;
     namenode.opens.omit_graced(&mut inodes);
@@ -200,7 +201,7 @@ pub async fn settle(namenode: &Arc<Namenode>) -> Result<bool, WireError> {
     Ok(true)
 }
 
-/// Releases the nameless files of a session that is about to end, except for the `needed` ones. The command that ends
+/// Releases the unlinked files of a session that is about to end, except for the `needed` ones. The command that ends
 /// the session would release them all at once, and other clients' changes would wait for it.
 pub async fn release_before_end(
     namenode: &Namenode,

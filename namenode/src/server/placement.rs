@@ -56,7 +56,7 @@ pub async fn chunk_id_turn(namenode: &Namenode) -> Option<MutexGuard<'_, ()>> {
     tokio::time::timeout(TURN_DEADLINE, namenode.term.placer.allocating.lock()).await.ok()
 }
 
-/// Chooses the nodes of new chunks for a writer on the machine `from`; empty for other operations.
+/// Chooses the datanodes of new chunks for a writer on the machine `from`. The result is empty for other operations.
 pub fn place(namenode: &Namenode, op: &Op, from: IpAddr) -> Result<Vec<Vec<NodeId>>, WireError> {
     let Op::AllocateChunks { count, replication, avoid } = op else {
         return Ok(Vec::new());
@@ -97,7 +97,8 @@ pub fn place(namenode: &Namenode, op: &Op, from: IpAddr) -> Result<Vec<Vec<NodeI
         .collect()
 }
 
-/// Says whether room is lacking, which waiting does not cure, or nodes, which may come back.
+/// The error for a failed placement. It distinguishes a lack of space, which waiting does not cure, from a lack of
+/// datanodes, which may return.
 fn too_few(nodes: &[placement::NodeView], wanted: usize) -> WireError {
     let live = nodes.iter().filter(|node| node.liveness == Liveness::Live && node.writable).count();
     if live >= wanted {

@@ -1,4 +1,4 @@
-//! Snapshots of the whole tree: taken when everything that was done before is in the rows.
+//! Takes snapshots of the whole tree, after the clients' earlier changes have reached the rows.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use super::transactions::instant;
 use crate::leader::{Recall, Taking};
 use crate::namenode::Namenode;
 
-/// Goes on when the client has given up waiting, who asks again.
+/// Takes a snapshot. The work continues if the client stops waiting, and its retry then finds the result.
 ///
 /// # Errors
-/// `Exists` for a name that another snapshot has, `Unavailable` while another one is being taken.
+/// `Exists` if another snapshot has this name, `Unavailable` while another one is being taken.
 pub async fn take(namenode: &Arc<Namenode>, name: Name, mark: u64) -> Result<AdminReply, WireError> {
     namenode.leading()?;
     namenode.process.reserve.admit_growth()?;
@@ -37,7 +37,7 @@ pub async fn take(namenode: &Arc<Namenode>, name: Name, mark: u64) -> Result<Adm
         .await;
         done.map_err(|error| WireError::new(ErrorKind::Internal, error.to_string()))??;
     }
-    // Removed by somebody else meanwhile, perhaps.
+    // Another client may have removed the snapshot already.
     Ok(AdminReply::SnapshotTaken { late: namenode.read(taken)?.unwrap_or(0) })
 }
 
@@ -87,7 +87,8 @@ pub(super) async fn recall_journals(
     loop {
         match recall.shared(|view| Ok([journals(view)?, awaiting_replay(namenode, view)?].concat())).await {
             Ok(false) => {}
-            // Of a client that does not answer, or is gone like the datanodes that have what it had synced.
+            // A journal is left whose client does not answer, or is gone together with the datanodes that have its
+            // synced writes.
             Err(error) if error.kind == ErrorKind::Timeout => {
                 return Ok(Flush { late: late + namenode.read(journals)?.len() as u32, anyway: true });
             }
@@ -107,7 +108,7 @@ fn end_watches(namenode: &Namenode, reused: SnapshotId) {
     namenode.watches.break_streams_with(|inode| inode.snapshot().is_some_and(|(tag, _)| tag == reused));
 }
 
-/// Waits until nobody believes any more that the names of snapshots are what they were.
+/// Waits until no session has an outdated list of snapshots in its cache.
 async fn names_are_known(namenode: &Namenode) -> Result<(), WireError> {
     let directory = namenode.read(rows::snapshots_row)?.map(|row| row.directory);
     namenode.watches.settled(&[Some(InodeId::ROOT), directory].into_iter().flatten().collect::<Vec<_>>()).await;
@@ -144,12 +145,12 @@ fn awaiting_replay(namenode: &Namenode, view: &dyn View) -> Result<Vec<(InodeId,
     Ok(found)
 }
 
-/// Files with a journal, and whose it is.
+/// The files that have a journal, each with the journal's session.
 pub(super) fn journals(view: &dyn View) -> Result<Vec<(InodeId, SessionId)>, Fault> {
     Ok(rows::journals(view)?.into_iter().map(|(inode, row)| (inode, row.session)).collect())
 }
 
-/// What only the snapshot has goes a little later.
+/// Removes a snapshot. The data that only it uses is freed a little later.
 pub async fn remove(namenode: &Namenode, name: Name) -> Result<AdminReply, WireError> {
     namenode.leading()?;
     namenode.propose(Body::RemoveSnapshot { name: name.clone() }).await?;

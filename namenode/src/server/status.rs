@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use crate::namenode::Namenode;
 use crate::raft::Standing;
 
-/// Answered by any namenode from what it knows; what only a leader knows stays empty elsewhere.
+/// Any namenode answers from what it knows. On a follower, the parts that only the leader knows are empty.
 pub async fn status(namenode: &Arc<Namenode>) -> Result<Status, WireError> {
     collect(namenode, StatusCursor::default(), usize::MAX).await
 }
@@ -76,7 +76,7 @@ async fn collect(namenode: &Arc<Namenode>, from: StatusCursor, limit: usize) -> 
     })
 }
 
-/// Chunks that have bytes and are open for one of these sessions.
+/// The number of non-empty chunks that these sessions have open.
 fn open_chunks(view: &dyn View, sessions: &[SessionId]) -> Result<u64, Fault> {
     let mut open = 0;
     for session in sessions {
@@ -105,7 +105,7 @@ fn namenodes(namenode: &Namenode, standing: &Standing) -> Vec<NamenodeStatus> {
     standing.members.iter().map(one).collect()
 }
 
-/// The registered ones, and those that were removed.
+/// The registered datanodes, and the removed ones.
 fn datanodes(
     namenode: &Namenode,
     view: &dyn View,
@@ -119,7 +119,7 @@ fn datanodes(
         let seen = namenode.nodes.seen(node);
         let counted = namenode.state.node_digests(node)?;
         let duty = duties.get(&node).copied().unwrap_or_default();
-        // A node may have a million replicas, and somebody waits for this answer.
+        // Use the last counts, because a datanode may have a million replicas and a user is waiting.
         let last = namenode.term.board.held(node);
         let held = duty::held(view, node, last.unwrap_or_default())?;
         let empties = matches!(duty, Duty::Decommissioning { .. } | Duty::Removing { .. });

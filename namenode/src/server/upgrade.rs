@@ -24,7 +24,7 @@ use tracing::info;
 use super::{safe_mode, settings};
 use crate::namenode::Namenode;
 
-/// Processes that a refusal names.
+/// The most processes that a refusal names.
 const NAMED_MAX: usize = 8;
 
 /// The release on which each datanode sent its last request. One entry for each datanode certificate in use.

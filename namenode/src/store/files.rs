@@ -1,4 +1,4 @@
-//! Files and folders that survive a power cut: whole, or not there at all.
+//! Durable operations on files and directories. After a power cut, their result is complete or absent.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -35,7 +35,7 @@ pub fn clone_database(from: &Path, to: &Path) -> Result<(), StoreError> {
     sync_dir(to)
 }
 
-/// Removes a folder and all in it, if it is there.
+/// Removes a directory and its contents, if it exists.
 pub fn remove_dir(path: &Path) -> Result<(), StoreError> {
     match fs::remove_dir_all(path) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(io(path)(e)),
@@ -43,8 +43,8 @@ pub fn remove_dir(path: &Path) -> Result<(), StoreError> {
     }
 }
 
-/// A folder that others may still be reading when it is no longer wanted: once doomed, it is removed
-/// when its last user drops it. One that a crash leaves behind is removed at the next start.
+/// A directory that may still have readers when it is no longer needed. Once doomed, it is removed when its last user
+/// drops it. If a crash leaves it behind, the next start removes it.
 #[derive(Debug)]
 pub struct Folder {
     path: PathBuf,

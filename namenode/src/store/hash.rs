@@ -1,8 +1,8 @@
-//! One number for the whole state, kept with every write.
+//! A hash of the whole state, which every write updates.
 //!
-//! Each row has a keyed BLAKE3 digest over table, key and value, and the state's hash is their sum in four lanes of 64
-//! bits. A sum can be changed by what a write changes, whatever the number of rows, and does not depend on their order.
-//! It is there to find rows that differ by mistake, not to resist somebody who chooses them.
+//! Each row has a keyed BLAKE3 digest of its table, key and value. The state hash is the sum of these digests in four
+//! lanes of 64 bits. A write can update a sum from its own changes alone, and the sum does not depend on the order of
+//! the rows. The hash detects accidental differences; it does not resist an attacker who chooses the rows.
 
 use std::fmt;
 use std::sync::LazyLock;
@@ -14,11 +14,11 @@ use serde::{Deserialize, Serialize};
 pub struct StateHash([u64; 4]);
 
 impl StateHash {
-    /// Recounts it from all rows.
+    /// Computes the hash from all rows.
     pub fn of(view: &dyn View) -> Result<StateHash, Fault> {
         let mut hash = StateHash::default();
         for table in Table::ALL.into_iter().filter(|table| *table != Table::Meta) {
-            // No key begins with so many of the highest byte: all are numbers that count up, or names behind one.
+            // No key begins with this many 0xff bytes, because every key is a counter, or a name that follows one.
             view.scan(table, &[], &[u8::MAX; 300], &mut |key, value| {
                 hash.change(table, key, None, Some(value));
                 true
@@ -27,7 +27,7 @@ impl StateHash {
         Ok(hash)
     }
 
-    /// A row has changed from one value to another; `None` is no row.
+    /// Updates the hash for a changed row. `None` means that the row does not exist.
     pub fn change(&mut self, table: Table, key: &[u8], before: Option<&[u8]>, after: Option<&[u8]>) {
         if let Some(value) = before {
             let row = lanes(table, key, value);
@@ -52,7 +52,7 @@ impl StateHash {
 }
 
 fn lanes(table: Table, key: &[u8], value: &[u8]) -> [u64; 4] {
-    // Its key is a hash as well, of the name.
+    // The BLAKE3 key is derived from this context string.
     static KEYED: LazyLock<blake3::Hasher> = LazyLock::new(|| blake3::Hasher::new_derive_key("dfs 2026 state row"));
     let mut hasher = KEYED.clone();
     hasher.update(table.name().as_bytes()).update(&[0]);
@@ -71,8 +71,9 @@ impl fmt::Debug for StateHash {
     }
 }
 
-/// At which entry a namenode that is not of the majority's opinion differs from it. `mine` and `others` are the hashes
-/// at the entries where the log asked for them, of this node and of each other voter; `voters` is how many there are.
+/// The log index at which this namenode's state hash differs from that of a majority, if there is one. `mine` and
+/// `others` are the hashes at the checked entries, of this node and of each other voter. `voters` is the number of
+/// voters.
 pub fn odd_one_out(mine: &[(u64, StateHash)], others: &[Vec<(u64, StateHash)>], voters: usize) -> Option<u64> {
     mine.iter().rev().find_map(|(index, hash)| {
         let theirs = others.iter().filter_map(|checks| checks.iter().find(|(at, _)| at == index).map(|(_, hash)| hash));
@@ -108,7 +109,7 @@ mod tests {
             rows.write(vec![change]);
             assert_eq!(kept, StateHash::of(&rows).unwrap());
         }
-        // Key and value, and rows of different tables, do not run into each other.
+        // The hash distinguishes the boundary between key and value, and the table of a row.
         let of = |table, key: &[u8], value: &[u8]| {
             let mut hash = StateHash::default();
             hash.change(table, key, None, Some(value));
@@ -127,10 +128,10 @@ mod tests {
         let says = |n| vec![(10, hash(n))];
         assert_eq!(odd_one_out(&says(1), &[says(2), says(2)], 3), Some(10));
         assert_eq!(odd_one_out(&says(1), &[says(1), says(2)], 3), None);
-        // One against one: nobody knows who is right.
+        // With one against one, there is no majority.
         assert_eq!(odd_one_out(&says(1), &[says(2)], 3), None);
         assert_eq!(odd_one_out(&says(1), &[says(2), says(3)], 3), None);
-        // Of different moments nothing can be said.
+        // Hashes of different entries cannot be compared.
         assert_eq!(odd_one_out(&says(1), &[vec![(11, hash(2))], vec![(11, hash(2))]], 3), None);
         assert_eq!(odd_one_out(&[(10, hash(1)), (20, hash(1))], &[says(2), says(2)], 3), Some(10));
     }

@@ -23,7 +23,7 @@ pub enum Mark {
     Purged,
     /// The last id known to be committed; may lag after a crash.
     Committed,
-    /// What the other namenodes have told of themselves; may lag after a crash.
+    /// The other namenodes' reported progress; may lag after a crash.
     Peers,
 }
 
@@ -49,7 +49,7 @@ pub enum LogChange {
     Truncate {
         from: u64,
     },
-    /// Removes entries up to and with this index.
+    /// Removes entries up to and including this index.
     Purge {
         to: u64,
     },
@@ -72,8 +72,8 @@ impl LogDb {
         Ok(LogDb { db, padding: Mutex::new(Padding::new(path)) })
     }
 
-    /// Does the changes in their order, all or none of them. They are on the disk when this returns: `wal` relies
-    /// on there being at most one unsynced record.
+    /// Applies the changes in order and atomically. They are synced when this returns, because `wal` relies on there
+    /// being at most one unsynced record.
     pub fn write(&self, changes: &[LogChange]) -> Result<(), StoreError> {
         let mut batch = WriteBatch::default();
         for change in changes {

@@ -1,7 +1,7 @@
-//! The one thread that writes the log.
+//! The single thread that writes the Raft log.
 //!
-//! Appends and votes go through it in the order they were sent. While one sync is running, what arrives
-//! waits and then shares the next sync, so the disk is asked to flush once for all of them.
+//! It writes appends and votes in the order in which they were sent. Jobs that arrive during a sync wait, and then
+//! share the next sync.
 
 use std::sync::Arc;
 use std::thread;
@@ -16,12 +16,12 @@ use super::log::{LogChange, LogDb};
 use crate::fail_stop::FailStop;
 use crate::monitoring::events::RAFT;
 
-/// Jobs that wait. Raft waits for its own appends, so there are never more than a few.
+/// The capacity of the job queue. Raft waits for its own appends, so only a few jobs are ever queued.
 const QUEUE: usize = 64;
-/// Bytes of entries that one sync covers at most.
+/// The most bytes of entries that one sync covers.
 const MERGE_BYTES_MAX: usize = 8 << 20;
 
-/// Called when the changes are on the disk, or could not be brought there.
+/// Called when the changes are synced, or when the write has failed.
 pub type Done = Box<dyn FnOnce(Result<(), String>) + Send>;
 
 struct Job {
@@ -30,7 +30,7 @@ struct Job {
     done: Option<(Done, OtherThread)>,
 }
 
-/// How long the disk has been at one write. Cheap to clone.
+/// How long the current write has taken so far. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Busy(Arc<Mutex<Option<Instant>>>);
 
@@ -47,9 +47,8 @@ impl Busy {
     }
 }
 
-/// Sends work to the thread. Dropping the last handle waits until all that was sent is written and the
-/// thread has let go of the database: a process must not end while a thread is still closing it, because
-/// RocksDB's own globals are taken down at exit.
+/// Sends work to the thread. Dropping the last handle waits until all queued changes are written and the thread has
+/// closed the database. The process must not exit during that close, because RocksDB destroys its globals at exit.
 #[derive(Clone)]
 pub struct LogWriter {
     jobs: mpsc::Sender<Job>,
@@ -100,7 +99,7 @@ impl LogWriter {
         self.send(
             changes,
             Box::new(move |result| {
-                // Nobody waits any more: the caller was cancelled.
+                // The send fails if the caller was cancelled.
                 let _ = sender.send(result);
             }),
         )
@@ -110,7 +109,7 @@ impl LogWriter {
 
     /// Queues changes that may be lost in a crash, unless the queue is full, and does not wait.
     pub fn try_write_lazily(&self, changes: Vec<LogChange>) {
-        // Full or closed: what is dropped is written again with the next change.
+        // If the queue is full or closed, the next change writes the dropped value again.
         let _ = self.jobs.try_send(Job { changes, done: None });
     }
 
@@ -118,7 +117,7 @@ impl LogWriter {
         self.busy.clone()
     }
 
-    /// Why nothing more is written.
+    /// The reason why the writer has stopped.
     pub fn failure(&self) -> Option<String> {
         self.fail.reason()
     }
@@ -149,7 +148,7 @@ fn write_all(log: &LogDb, mut queue: mpsc::Receiver<Job>, fail: &FailStop, busy:
             done(result.clone());
         }
         if let Err(reason) = result {
-            // Latched, and the thread ends: nothing is acknowledged after a failed sync.
+            // Set the latch and end the thread, so that nothing is acknowledged after a failed sync.
             fail.fail(format!("failed to write the Raft log: {reason}"));
             queue.close();
             while let Some(job) = queue.blocking_recv() {
@@ -185,7 +184,7 @@ mod tests {
             }
             writer.write(vec![LogChange::Truncate { from: 51 }]).await.unwrap();
         }
-        // The last handle is gone, and with it the thread's hold on the database.
+        // Dropping the last handle has closed the database.
         let log = LogDb::open(dir.path()).unwrap();
         assert_eq!(log.last().unwrap().unwrap(), (50, vec![50; 100]));
     }

@@ -1,8 +1,8 @@
-//! Room that is kept for the day when the disk is full.
+//! Keeps a namenode running on a nearly full disk.
 //!
-//! A namenode that cannot write its log ends, and files can only be deleted while it runs. So it refuses what makes
-//! the state grow while RocksDB still has space for a flush, and goes on with all else. It also holds a reserve file,
-//! which it releases when the disk is all but full and takes back when there is space again.
+//! A namenode that cannot write its log stops, and users can delete files only while it runs. So it refuses changes
+//! that grow the state while RocksDB still has space for a flush, and accepts all others. It also holds a reserve file,
+//! which it releases when the disk is almost full and creates again when there is space.
 
 use std::fs::{self, File};
 use std::io::{self, Read};
@@ -16,9 +16,9 @@ use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use rustix::io::Errno;
 use tracing::{error, info};
 
-/// Some minutes of deleting, snapshots put off.
+/// Enough for a few minutes of deletions, while Raft snapshots are postponed.
 const RESERVE_BYTES: u64 = 32 << 20;
-/// Of a small disk no more than this part.
+/// On a small disk the reserve is at most this fraction.
 const PART_OF_DISK: u64 = 16;
 /// Free space for flushing the memtables of the state (128 MiB) and of the log (64 MiB): a failed flush ends the
 /// process. It is less than what a datanode on the same disk leaves free.
@@ -41,8 +41,8 @@ enum Step {
     Take,
 }
 
-/// What to do with `free` bytes on a disk whose reserve is `size` bytes, and `held` or not. It is given up when a
-/// quarter of it is all that is free, and taken back when as much is free beside it as it has itself: not to and fro.
+/// Decides whether to take or release a reserve of `size` bytes. It is released when less than a quarter of its size is
+/// free, and taken when twice its size is free. The gap prevents flapping.
 fn decide(free: u64, held: bool, size: u64) -> Step {
     match held {
         true if free < size / 4 => Step::GiveUp,
@@ -58,7 +58,7 @@ fn lacks_headroom(free: u64, total: u64, was_short: bool) -> bool {
 }
 
 impl Reserve {
-    /// In a namenode's data folder. `look` takes it.
+    /// The reserve in a namenode's data directory. `look` creates its file.
     pub fn of(dir: &Path) -> Reserve {
         Reserve { dir: dir.to_owned(), short: AtomicBool::new(false), short_peer: Mutex::default() }
     }
@@ -82,7 +82,7 @@ impl Reserve {
         self.short.load(Ordering::Relaxed)
     }
 
-    /// What an administrator is told.
+    /// The disk's status for administrators.
     pub fn disk(&self, node: NodeId) -> io::Result<NamenodeDisk> {
         let stat = statvfs(&self.dir)?;
         Ok(NamenodeDisk {
@@ -94,7 +94,7 @@ impl Reserve {
         })
     }
 
-    /// Sees how much room there is. To be called again and again, more often than a disk fills.
+    /// Checks the free space, and takes or releases the reserve. Call it more often than the disk can fill.
     pub fn look(&self) -> io::Result<()> {
         let stat = statvfs(&self.dir)?;
         self.adjust(stat.f_bavail.saturating_mul(stat.f_frsize), stat.f_blocks.saturating_mul(stat.f_frsize), allocate)
@@ -143,7 +143,7 @@ mod tests {
     fn the_reserve_is_given_up_late_and_taken_back_with_room_to_spare() {
         assert_eq!(decide(100, true, SIZE), Step::Nothing);
         assert_eq!(decide(99, true, SIZE), Step::GiveUp);
-        // Given up, it is free itself.
+        // After the release, the reserve's own bytes count as free.
         assert_eq!(decide(99 + SIZE, false, SIZE), Step::Nothing);
         assert_eq!(decide(2 * SIZE, false, SIZE), Step::Take);
         assert_eq!(decide(SIZE, true, SIZE), Step::Nothing);

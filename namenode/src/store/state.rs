@@ -1,8 +1,8 @@
-//! The state's database: the rows that `dfs_meta` decides over, and the mark that says how far the log
-//! has been applied to them.
+//! The state database: the rows that `dfs_meta` works on, and the mark that says how far the log has been applied to
+//! them.
 //!
-//! The database can be replaced while the node runs, when a snapshot arrives from the leader. Each one
-//! is a generation in a folder of its own; the file `LIVE` names the one in use.
+//! A snapshot from the leader can replace the database while the node runs. Each database is a generation in its own
+//! directory, and the file `LIVE` names the one in use.
 //!
 //! Until the newest rules are in force, the database has only the column families and the version of the previous
 //! release, so that release can open it and its checkpoints.
@@ -46,10 +46,11 @@ const MARK_KEY: &[u8] = b"mark";
 const HASH_KEY: &[u8] = b"hash";
 const CHECKS_KEY: &[u8] = b"checks";
 
-/// Whoever finds this file does not start: the state is known to differ from the group's.
+/// This file marks a state that differs from the group's. A namenode that finds it refuses to start.
 const DIVERGED: &str = "DIVERGED";
 
-/// Hashes kept of earlier moments. One is taken every few seconds, and others lag by less.
+/// The most earlier hashes that are kept. One is taken every few seconds, and the other members lag by less than that
+/// history.
 const CHECKS_MAX: usize = 16;
 
 /// The version of a database until the rules of the previous release are in force. That release takes its own version
@@ -58,10 +59,10 @@ const LOWEST_VERSION: u32 = PREVIOUS_STATE_VERSION - 1;
 
 /// Memory for rows not yet in table files, over all tables.
 const WRITE_BUFFERS_BYTES: usize = 128 << 20;
-/// Room that a checkpoint needs beside what is in memory: the end of the log, which is copied, and small files.
+/// The space that a checkpoint needs apart from the memtables: the end of the log, which is copied, and small files.
 const CHECKPOINT_MARGIN: u64 = 4 << 20;
 
-/// A log of writes longer than this makes RocksDB flush, so that opening after a crash stays quick.
+/// RocksDB flushes when its write-ahead log exceeds this size, so that opening after a crash stays fast.
 const WAL_BYTES_MAX: u64 = 256 << 20;
 
 /// In this mode, column families can be created while the database is shared.
@@ -72,10 +73,10 @@ struct Generation {
     db: Db,
     /// The newest rules are in force.
     is_finalized: AtomicBool,
-    /// Of all rows, and at the last entries where the log asked for it.
+    /// The current state hash, and the hashes at the last checked entries.
     hashes: Mutex<Hashes>,
     feed: Feed,
-    /// Declared after `db`: a doomed folder goes when the database in it is closed.
+    /// Declared after `db`, so that a doomed directory is removed only after its database is closed.
     folder: Folder,
 }
 
@@ -88,8 +89,8 @@ struct Hashes {
 impl Generation {
     fn open(path: &Path, resources: &Resources) -> Result<Generation, StoreError> {
         let mut options = options();
-        // Writes are not synced, and of the last ones a power cut leaves any part. The state is then as it was before
-        // the first that is not whole, and the Raft log goes on from there.
+        // Writes are not synced, so a power cut can leave any part of the last ones. Recovery stops before the first
+        // incomplete write, and the Raft log is replayed from there.
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         options.set_max_background_jobs(resources.background_jobs());
         options.set_db_write_buffer_size(WRITE_BUFFERS_BYTES);
@@ -116,8 +117,8 @@ impl Generation {
         Ok(generation)
     }
 
-    /// Opens a checkpoint only to look at `Table::Meta`; nothing in its folder changes. The other tables stay closed:
-    /// one that an older program made may lack some of them.
+    /// Opens a checkpoint only to read `Table::Meta`, and changes nothing in its directory. The other tables stay
+    /// closed, because a checkpoint from an older program may lack some of them.
     fn open_read_only(path: &Path) -> Result<Generation, StoreError> {
         let names = [Table::Meta.name(), rocksdb::DEFAULT_COLUMN_FAMILY_NAME];
         let meta = names.map(|name| ColumnFamilyDescriptor::new(name, options()));
@@ -170,7 +171,7 @@ impl Generation {
         }
     }
 
-    /// What is kept beside the rows. A state of before hashes were kept is counted once.
+    /// Reads the stored hashes. For an old state that has none, computes the hash once.
     fn read_hashes(&self) -> Result<Hashes, StoreError> {
         let meta = &self.table(Table::Meta)?;
         let read = |key| self.db.get_cf(meta, key).map_err(db("cannot read the metadata store"));
@@ -233,8 +234,8 @@ impl StateStore {
         StateStore::open_tuned(dir, Tuning::default())
     }
 
-    /// Opens the generation that `LIVE` names, makes the first one if there is none, and removes what a
-    /// crash left of others.
+    /// Opens the generation that `LIVE` names, or creates the first one. Removes other generations that a crash has
+    /// left.
     pub fn open_tuned(dir: &Path, tuning: Tuning) -> Result<StateStore, StoreError> {
         fs::create_dir_all(dir).map_err(io(dir))?;
         if let Ok(reason) = fs::read_to_string(dir.join(DIVERGED)) {
@@ -256,14 +257,14 @@ impl StateStore {
         self.live.read().clone()
     }
 
-    /// Runs `read` over the rows as they are at this moment; what is applied meanwhile does not show.
+    /// Runs `read` on a consistent view of the current rows. Entries that are applied meanwhile do not show.
     pub fn read<T>(&self, read: impl FnOnce(&dyn View) -> T) -> T {
         let generation = self.current();
         let snapshot = generation.db.snapshot();
         read(&SnapshotView { generation: &generation, snapshot })
     }
 
-    /// The newest rows, for whoever writes: nobody else may do so meanwhile.
+    /// The newest rows, for the writer. No other write may run meanwhile.
     pub fn latest(&self) -> Latest {
         Latest::new(self.current())
     }
@@ -273,7 +274,7 @@ impl StateStore {
         self.live.read().is_finalized.load(Ordering::Acquire)
     }
 
-    /// Whether a write would go on at once: RocksDB holds writes up while it is behind with compactions.
+    /// Whether a write would proceed at once. RocksDB stalls writes while it is behind with compactions.
     pub fn takes_writes(&self) -> bool {
         let stopped = self.current().db.property_int_value(rocksdb::properties::IS_WRITE_STOPPED);
         let delayed = self.current().db.property_int_value(rocksdb::properties::ACTUAL_DELAYED_WRITE_RATE);
@@ -285,7 +286,7 @@ impl StateStore {
         self.current().hashes.lock().checks.clone()
     }
 
-    /// Writes down that this state is not the group's. It will not be opened again.
+    /// Marks this state as different from the group's, so that it is never opened again.
     pub fn condemn(&self, reason: &str) -> Result<(), StoreError> {
         write_durably(&self.dir.join(DIVERGED), reason.as_bytes())
     }
@@ -307,15 +308,14 @@ impl StateStore {
         mark_of_checkpoint(path)
     }
 
-    /// Whether there is room for a checkpoint, which writes down what so far only memory and the log have, and links
-    /// the rest. A flush that fails would end the process.
+    /// Whether there is space for a checkpoint, which flushes the memtables and links the table files. A failed flush
+    /// would end the process.
     pub fn has_room_for_checkpoint(&self) -> Result<bool, StoreError> {
         self.current().has_room_for_checkpoint()
     }
 
-    /// Puts the state of a checkpoint in the place of this one. Readers that have begun go on with the
-    /// old one. After a crash in the middle, one or the other is there. Only the state machine calls this, so
-    /// no write runs meanwhile.
+    /// Replaces this state with a checkpoint. Readers in progress keep the old state. After a crash in the middle,
+    /// either the old or the new state is in use. Only the state machine calls this, so no write runs meanwhile.
     pub fn replace_with(&self, checkpoint: &Path) -> Result<(), StoreError> {
         let number = unused_number(&self.dir)?;
         let path = path_of(&self.dir, number);
@@ -330,8 +330,8 @@ impl StateStore {
     }
 }
 
-/// Recounts the hash of the rows that `view` shows and compares it with the one that is kept beside them; `None` if
-/// they agree, and else what is wrong, in words.
+/// Recomputes the hash of the rows in `view`, and compares it with the stored one. Returns a description of the
+/// difference, or `None` if they agree.
 pub fn recount_hash(view: &dyn View) -> Result<Option<String>, Fault> {
     let Some(kept) = view.get(Table::Meta, HASH_KEY)? else { return Ok(None) };
     let kept: StateHash = codec::decode(&kept).map_err(fault)?;
@@ -471,7 +471,7 @@ mod tests {
         };
         assert_eq!(in_memory(), 10 * DELETED_IN_THE_WAY);
         assert!(rows(&store).is_empty());
-        // The next write notices, and the one after it does it.
+        // The next write notices the deleted rows, and the one after it flushes them.
         for name in [b"next", b"more"] {
             store.latest().write(&[put(name, b"row")], b"mark", None).unwrap();
         }
@@ -489,7 +489,7 @@ mod tests {
             let live = store.current();
             let before = live.db.latest_sequence_number();
             store.latest().write(&[gone, put(b"b", b"2")], b"mark 2", Some(1)).unwrap();
-            // What is one batch in its log is there after a crash as a whole, or not at all.
+            // A batch in the write-ahead log survives a crash completely or not at all.
             let batches: Vec<u64> = live.db.get_updates_since(before).unwrap().map(|batch| batch.unwrap().0).collect();
             assert_eq!(batches, [before + 1]);
         }
@@ -507,7 +507,7 @@ mod tests {
         store.latest().write(&[put(b"a", b"3"), Change { value: None, ..put(b"b", b"") }], b"mark", Some(7)).unwrap();
         assert_eq!(store.checks(), [(7, before)]);
         assert_eq!(store.read(recount_hash), Ok(None));
-        // What was there before is taken from what has been read, where that is known.
+        // The write takes a row's old value from an earlier read, if there was one.
         let latest = store.latest();
         assert_eq!(latest.get(Table::Inodes, b"a").unwrap().unwrap(), b"3");
         assert_eq!(latest.get(Table::Inodes, b"c"), Ok(None));
@@ -516,7 +516,7 @@ mod tests {
         drop(store);
         let store = StateStore::open(dir.path()).unwrap();
         assert_eq!(store.checks(), [(7, before)]);
-        // A row that was changed behind the hash's back.
+        // A row that was changed without updating the hash.
         let live = store.current();
         live.db.put_cf(&live.table(Table::Inodes).unwrap(), b"a", b"9").unwrap();
         assert!(store.read(recount_hash).unwrap().is_some());

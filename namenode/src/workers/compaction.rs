@@ -32,9 +32,9 @@ use search::{Search, Start};
 const TICK: Duration = Duration::from_secs(2);
 /// After looking for work, the worker waits this many times as long before it looks again.
 const REST_FACTOR: u32 = 9;
-/// Extents that are looked for at a time.
+/// The most extents that one search returns.
 const LEFT_MAX: usize = 64 << 10;
-/// How long an order's capabilities are good for; longer than gathering may take.
+/// How long an order's capabilities are valid. It is longer than a compaction may take.
 const CAPABILITY_SECS: i64 = 600;
 
 /// The worker's state during one term.
@@ -144,10 +144,10 @@ async fn advance(
     }
 }
 
-/// Why nodes cannot take the chunk any more, if one of them cannot.
+/// The reason why one of these datanodes can no longer take the chunk, if there is one.
 fn unfit(namenode: &Namenode, nodes: &[NodeId]) -> Result<Option<String>, WireError> {
     let duties = namenode.read(rows::duties)?;
-    // What was gathered is worth waiting for a process that is being started again.
+    // The work done so far is worth waiting for a datanode that is restarting.
     let patience = namenode.process.config.timers.patience().dead;
     let silent = |node: NodeId| {
         namenode.liveness(node) == Liveness::Dead && namenode.nodes.silent(node, Instant::now()) >= patience
@@ -194,7 +194,7 @@ fn order(
     Ok(())
 }
 
-/// Points everything that lives to the new chunk; then the compaction is over.
+/// Points all live extents at the new chunk, and ends the compaction.
 async fn relocate(
     namenode: &Arc<Namenode>,
     chunk: ChunkId,
@@ -231,7 +231,7 @@ async fn relocate(
     end(namenode, chunk, Some(freed_bytes)).await
 }
 
-/// Of the sources that are still there.
+/// The lengths of the sources that still exist.
 fn lengths(namenode: &Namenode, compaction: &CompactionRow) -> Result<BTreeMap<ChunkId, u32>, WireError> {
     namenode.read(|view| {
         let mut found = BTreeMap::new();
@@ -242,7 +242,7 @@ fn lengths(namenode: &Namenode, compaction: &CompactionRow) -> Result<BTreeMap<C
     })
 }
 
-/// `freed_bytes` if it has come to its end.
+/// `freed_bytes` is `Some` if the compaction has succeeded.
 async fn end(namenode: &Arc<Namenode>, chunk: ChunkId, freed_bytes: Option<u64>) -> Result<(), WireError> {
     namenode.propose(Body::EndCompaction { chunk }).await?;
     namenode.term.gatherings.ended(chunk, freed_bytes);

@@ -1,6 +1,6 @@
-//! What follows from the datanodes' duties without anybody asking again: writers are moved off nodes that are to
-//! leave, an emptied node is done, a maintenance ends. All of it is found in the rows, so it goes on under the next
-//! leader. Writers are also moved off nodes that are slow beside the others.
+//! Follows up on the datanodes' admin states. It moves writers off leaving datanodes, marks emptied ones as done, and
+//! ends expired maintenance. All of that is in the rows, so the next leader continues it. The worker also moves writers
+//! off datanodes that are much slower than the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::namenode::Namenode;
 use crate::server::{duties, groups};
 
 const TICK: Duration = Duration::from_secs(1);
-/// Writers that are asked to move by one step; the next step asks the rest, and again those that have not moved.
+/// The most writers that one step asks to move. The next step asks the rest, and those that have not moved.
 const WRITERS_MAX: usize = 4096;
 
 #[derive(Default)]
@@ -41,7 +41,7 @@ async fn step(namenode: &Arc<Namenode>) -> Result<(), WireError> {
     let (due, writers) = namenode
         .read_long(move |view| {
             let mut writers = duty::open_on(view, &duty::leaving(&roster.duties), WRITERS_MAX)?;
-            // Where a chunk has fewer nodes to go to than it wants copies, it is better slow than short.
+            // If too few fast datanodes remain for a chunk's replicas, a slow replica is better than a missing one.
             let (slow, quick) = by_pace(&me, &roster.ids, &roster.duties);
             let slow = duty::open_on(view, &slow, WRITERS_MAX)?;
             writers.extend(slow.into_iter().filter(|(_, _, row)| usize::from(row.target) <= quick));
@@ -72,7 +72,7 @@ async fn step(namenode: &Arc<Namenode>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// The nodes that are slow beside the others, and how many others take new chunks.
+/// The slow datanodes, and the number of other datanodes that take new chunks.
 fn by_pace(namenode: &Namenode, datanodes: &[NodeId], duties: &BTreeMap<NodeId, Duty>) -> (BTreeSet<NodeId>, usize) {
     let now = Instant::now();
     let slow: BTreeSet<NodeId> = namenode.nodes.slow(datanodes, now).into_iter().collect();

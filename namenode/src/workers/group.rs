@@ -1,4 +1,4 @@
-//! Tends the group of namenodes while this one leads.
+//! Runs the upkeep of the Raft group while this namenode leads.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
             () = shutdown.cancelled() => return,
             () = tokio::time::sleep(crate::ticks::aligned(PERIOD)) => {}
         }
-        // What failed is looked at again.
+        // The next tick retries after a failure.
         if let Err(error) = group::tend(&namenode).await {
             debug!(%error, "membership maintenance failed; will retry");
         }

@@ -1,5 +1,5 @@
-//! Turns what was just applied into orders at once. Hints may be lost; the digests find what they were
-//! for.
+//! Turns the events of applied commands into orders at once. Events may be lost; the comparison of digests then finds
+//! the same work.
 
 use std::sync::Arc;
 
@@ -65,11 +65,11 @@ fn act(namenode: &Namenode, event: Event) {
             namenode.term.board.deletion_ordered(chunk, node, now);
             namenode.term.orders.push(node, Order::Delete { chunk, epoch });
         }
-        // Its node lists it as open, and is told when it may go.
+        // The datanode still lists the replica as open, and gets an order when it is safe to delete.
         Event::LeftOut { chunk, node } => namenode.term.board.dropped(chunk, node),
         Event::Attention(_) => namenode.repair_wanted.notify_one(),
         Event::Orphaned(_) => namenode.reclaim_wanted.notify_one(),
-        // Every tick looks whether it can be decided.
+        // Another worker checks on every tick whether its holders can be decided.
         Event::Undecided(_) => {}
         Event::JournalLeft => namenode.journals_wanted.notify_one(),
         Event::LocksReleased(inode) => namenode.term.lock_waits.released(inode),

@@ -1,5 +1,5 @@
-//! Puts what sessions that have ended left in journals into their files. Until then nobody sees these files, so it is done
-//! before all else.
+//! Replays the journals of ended sessions into their files. No client can access such a file until then, so this work
+//! has priority.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,11 +27,11 @@ pub(super) const UNREADABLE: &str = "files that a disconnected client synced are
                           start stopped datanodes and remount failed volumes, or move their disks; remove or replace \
                           only those that are lost";
 
-/// A journal that was left.
+/// A journal that an ended session has left.
 struct Left {
     inode: InodeId,
     chunk: ChunkId,
-    /// Of the file.
+    /// The version of the file.
     version: u64,
     /// `None` if the chunk was sealed before its writer was gone.
     open: Option<ChunkRow>,
@@ -77,7 +77,7 @@ fn left(view: &dyn View) -> Result<Vec<Left>, Fault> {
     Ok(found)
 }
 
-/// Asks those who have the journal, or puts what they have told into the file.
+/// Asks the journal's replicas for its records, or applies their answers to the file.
 async fn roll_forward(namenode: &Namenode, left: &Left) -> Result<(), WireError> {
     let &Left { inode, chunk, version, ref open, session } = left;
     let collected = match open {
@@ -101,7 +101,7 @@ async fn roll_forward(namenode: &Namenode, left: &Left) -> Result<(), WireError>
     Ok(())
 }
 
-/// The journal's notes from `version` on, once enough replicas have answered. Until then it asks them.
+/// The journal's records from `version` on, once enough replicas have answered. Until then it asks them.
 pub(super) fn collect(
     namenode: &Namenode,
     session: SessionId,

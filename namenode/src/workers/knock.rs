@@ -1,6 +1,6 @@
-//! Asks the machines of silent datanodes whether the process is still there. A process that is killed says nothing; the
-//! kernel under it says for it that its port is closed, when something is sent there (ICMP port unreachable). A machine
-//! that is off or cut off says nothing either, and its node is waited for longer.
+//! Probes the machines of silent datanodes, to find out whether the process still runs. A killed process sends nothing,
+//! but its kernel answers a packet to the closed port with ICMP port unreachable. A machine that is off or cut off does
+//! not answer, so its datanode gets the longer timeout.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -18,9 +18,9 @@ use tracing::{debug, info};
 use crate::namenode::Namenode;
 
 const TICK: Duration = Duration::from_millis(250);
-/// How long an answer is waited for.
+/// How long a probe waits for an answer.
 const PATIENCE: Duration = Duration::from_millis(200);
-/// Machines that are asked at the same time.
+/// The most concurrent probes.
 const PARALLEL: usize = 32;
 
 pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
@@ -38,7 +38,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
     }
 }
 
-/// Asks once for every node that is missed, and has those repaired for that have come to count as dead.
+/// Probes each overdue datanode once, and wakes the repair worker for those that have become dead.
 async fn round(namenode: &Namenode, dead: &mut BTreeSet<NodeId>) -> Result<(), WireError> {
     namenode.notice_pause();
     let nodes: Vec<(NodeId, SocketAddr)> = namenode.roster()?.addrs.iter().map(|(node, addr)| (*node, *addr)).collect();

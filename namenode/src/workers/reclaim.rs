@@ -1,4 +1,4 @@
-//! Takes apart inodes that nobody can name any more, piece by piece.
+//! Deletes unlinked inodes in small steps.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,9 +11,9 @@ use tokio::sync::Notify;
 use super::driver::{RunsOn, Step, Worker};
 use crate::namenode::Namenode;
 
-/// How often the queue is looked at without a hint.
+/// How often the queue is checked without a hint.
 const TICK: Duration = Duration::from_secs(5);
-/// Inodes and extents of one command: small beside what clients propose meanwhile.
+/// The most inodes and extents in one command. The limits keep it small compared with the clients' proposals.
 const INODES_MAX: usize = 64;
 const EXTENTS_MAX: u32 = 4096;
 

@@ -1,4 +1,4 @@
-//! Takes up and gives up the lead.
+//! Sets up the leader's soft state when this namenode is elected, and clears it when it stops leading.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use tracing::{info, warn};
 use crate::config::Timers;
 use crate::namenode::Namenode;
 
-/// How soon a beginning that failed is tried again.
+/// The pause before a failed preparation is retried.
 const RETRY: Duration = Duration::from_millis(50);
 /// How long after its start a namenode waits for a datanode to confirm its clock.
 const CLOCK_WAIT: Duration = Duration::from_secs(5);
@@ -63,9 +63,9 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
     }
 }
 
-/// Gets ready to lead: applies what was committed before, raises rules that are too old, gives each session a full lease,
-/// and forgets what belonged to an earlier reign. Returns false if there is no cluster yet, the clock awaits
-/// confirmation, or the term has passed.
+/// Prepares to lead: applies what was committed before, raises rules that are too old, gives each session a full lease,
+/// and clears the state of earlier terms. Returns false if there is no cluster yet, the clock awaits confirmation, or
+/// the term has passed.
 async fn begin(namenode: &Arc<Namenode>, term: u64, clock_deadline: Instant) -> Result<bool, WireError> {
     namenode.consensus.read_barrier().await?;
     let (config, sessions) = namenode.read(|view| Ok((rows::config(view)?, rows::sessions(view)?)))?;

@@ -1,6 +1,6 @@
-//! Brings every sealed chunk back to the replicas it should have, and moves some from full nodes to empty ones. Each pass
-//! advances the survey, has `dfs_meta::repair` plan, and turns the plan into orders and commands. On a follower a pass
-//! only advances the survey.
+//! Restores the replicas of every sealed chunk, and moves replicas from full datanodes to emptier ones. Each pass
+//! advances the survey, gets a plan from `dfs_meta::repair`, and turns it into orders and commands. On a follower, a
+//! pass only advances the survey.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,13 +31,13 @@ use crate::survey::{self, Scene};
 const TICK: Duration = Duration::from_secs(1);
 /// The same while copies or drops are under way: a user may be waiting for the last one.
 const BUSY_TICK: Duration = Duration::from_millis(200);
-/// Hints that come in a crowd share a pass.
+/// Hints that arrive together share a pass.
 pub const PASS_EVERY: Duration = Duration::from_millis(100);
 /// The pause between two passes while the survey is behind.
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(10);
 /// The longest time between two plans in which the survey only catches up.
 const CATCH_UP_MAX: Duration = Duration::from_secs(2);
-/// How long a copy's capability is good for; longer than a copy may take.
+/// How long a copy's capability is valid. It is longer than a copy may take.
 const CAPABILITY_SECS: i64 = 600;
 
 pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
@@ -64,7 +64,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
     }
 }
 
-/// What one pass tells the next.
+/// The state that one pass leaves for the next.
 #[derive(Clone, Copy, Default)]
 struct Progress {
     /// When the health counts were last complete.
@@ -103,8 +103,9 @@ async fn pass(namenode: &Arc<Namenode>, progress: &mut Progress) -> Result<(), W
     proposed
 }
 
-/// How long a survey that is behind runs alone after a plan that `took` so long. A plan for a large cluster takes much
-/// longer than a step, so with one step per plan, the health counts would stay out of date for most of a rack's repair.
+/// How long a survey that is behind runs alone after a plan that `took` this long. A plan for a large cluster takes
+/// much longer than a step, so with one step per plan, the health counts would stay out of date for most of a rack's
+/// repair.
 fn catch_up_time(took: Duration) -> Duration {
     (4 * took).clamp(PASS_EVERY, CATCH_UP_MAX)
 }
@@ -169,8 +170,8 @@ fn plan_and_order(
     Ok(plan)
 }
 
-/// Has the other replicas of a damaged chunk read: only those that are well then make up for the damaged one. And those
-/// on nodes that go on differing from the rows.
+/// Orders the verification of a damaged chunk's other replicas, because only verified ones may replace the damaged one.
+/// Also verifies the replicas on datanodes whose digests keep differing from the rows.
 fn prove(namenode: &Namenode, chunk: &ChunkView) {
     let live = |node: &NodeId| namenode.liveness(*node) == Liveness::Live;
     let (shard, now) = (digest_shard(chunk.chunk), Instant::now());
@@ -184,15 +185,15 @@ fn prove(namenode: &Namenode, chunk: &ChunkView) {
 }
 
 async fn propose(namenode: &Arc<Namenode>, plan: Plan) -> Result<(), WireError> {
-    // Together, so that they share log entries. The deletion is ordered when its drop is applied, by the
-    // event: never before it is committed.
+    // Propose them together, so that they share log entries. The event of an applied drop orders the deletion, so that
+    // never precedes the commit.
     let drops = plan.drops.into_iter().map(|DropPlan { chunk, epoch, node }| async move {
         namenode.propose(Body::DropReplica { chunk, epoch, node }).await?;
         info!(%chunk, %node, "replica removed");
         Ok::<_, WireError>(())
     });
     stream::iter(drops).buffer_unordered(REPAIR_PROPOSALS_MAX).try_collect::<()>().await?;
-    // The replicas are told by the event that comes with the command, and by their digests.
+    // The command's event tells the replicas, and the comparison of digests does so if the event is lost.
     let cuts = plan.cuts.into_iter().map(|CutPlan { chunk, epoch, len, replicas }| async move {
         namenode.propose(Body::CutChunk { chunk, epoch, len, replicas }).await?;
         namenode.term.board.cut(chunk);

@@ -1,4 +1,4 @@
-//! Keeps room on this namenode's disk, whether it leads or not.
+//! Watches the free space on this namenode's disk and manages its reserve, on the leader and on followers.
 
 use std::sync::Arc;
 use std::time::Duration;

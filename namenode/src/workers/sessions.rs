@@ -19,10 +19,10 @@ use crate::server::{losses, opens};
 use replay::Progress;
 
 const TICK: Duration = Duration::from_millis(500);
-/// Sessions ended by one command: each may have many open chunks to seal.
+/// The most sessions that one command ends. Each may have many open chunks to seal.
 const SESSIONS_MAX: usize = 64;
 
-/// Ticks between two looks at the rows.
+/// The number of ticks between two scans of the session rows.
 const ADOPT_EVERY: u32 = 20;
 
 pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
@@ -51,7 +51,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
     }
 }
 
-/// Decides what could not be decided before.
+/// Decides the holders of the unlinked inodes that are still undecided.
 async fn settle(namenode: &Arc<Namenode>) {
     loop {
         match opens::settle(namenode).await {

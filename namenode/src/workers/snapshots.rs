@@ -1,4 +1,4 @@
-//! Deletes the past rows that no snapshot needs. `dfs_meta::past` finds them.
+//! Deletes the pre-images that no snapshot needs. `dfs_meta::past` finds them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use tracing::info;
 use super::driver::{RunsOn, Step, Worker};
 use crate::namenode::Namenode;
 
-/// Whoever leads looks so often whether something was left undone.
+/// How often the leader checks for unfinished work.
 const TICK: Duration = Duration::from_secs(30);
 
 #[derive(Default)]

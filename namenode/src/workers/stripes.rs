@@ -139,7 +139,7 @@ fn log(command: &StripeCommand) {
     }
 }
 
-/// One look at the rows. It sends the orders itself and collects the commands.
+/// One pass over the rows. It sends the orders itself and collects the commands.
 struct Pass<'a> {
     namenode: &'a Namenode,
     view: &'a dyn View,
@@ -213,8 +213,8 @@ impl Pass<'_> {
         self.namenode.term.placer.chooser.lock().choose(self.rule, nodes, &wanted, chunk, rand::random()).pop()
     }
 
-    /// The good replicas that their datanodes have reported as sealed on their disks, or have read lately. The loss of any
-    /// chunk makes its whole digest shard differ, so the datanode is then asked to read this one.
+    /// The good replicas that their datanodes have reported as sealed on their disks, or have verified recently. The
+    /// loss of any chunk makes its whole digest shard differ, so the datanode is then asked to verify this one.
     fn confirmed(&mut self, chunk: ChunkId, row: &ChunkRow) -> Result<Vec<NodeId>, Fault> {
         let TermState { board, orders, reports, .. } = &self.namenode.term;
         let (mut confirmed, shard) = (Vec::new(), digest_shard(chunk));

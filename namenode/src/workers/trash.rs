@@ -1,4 +1,4 @@
-//! Empties the trash, as far as its time has come. `dfs_meta::trash` says of what it has.
+//! Purges the expired entries of the trash. `dfs_meta::trash` decides which are due.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,7 +17,7 @@ use tracing::info;
 
 use crate::namenode::Namenode;
 
-/// Time between two passes: what room the last one has made shows after that.
+/// The time between two passes. It is long enough for the space that one pass has freed to show.
 const TICK: Duration = Duration::from_secs(30);
 /// The clocks have jumped if they gain more than this between two passes.
 const JUMP_S: i64 = 60;
@@ -52,7 +52,7 @@ fn may_trust_clocks(keep_s: u64, uptime: Duration, has_witness: bool) -> bool {
 }
 
 pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
-    // Passes one after the other that found room scarce. Each has things kept for half as long as the one before.
+    // The number of consecutive passes that found space scarce. Each one halves the retention time.
     let mut scarce = 0;
     let clock = namenode.consensus.clock();
     let started = Moment::now();
@@ -78,7 +78,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
     }
 }
 
-/// On the datanodes, or on this namenode: what is in the trash has rows as well.
+/// Whether space is scarce on the datanodes, or on this namenode, which stores the rows of the trash.
 fn is_room_scarce(namenode: &Arc<Namenode>) -> Result<bool, WireError> {
     let (nodes, copies) = namenode.read(|view| {
         let nodes = namenode.nodes.for_repair(&namenode.datanodes(view)?, &rows::duties(view)?, Instant::now());
@@ -87,7 +87,7 @@ fn is_room_scarce(namenode: &Arc<Namenode>) -> Result<bool, WireError> {
     Ok(trash::is_room_scarce(&nodes, copies) || namenode.process.reserve.is_short())
 }
 
-/// Everything that is due now.
+/// Purges everything that is due now.
 async fn pass(
     namenode: &Arc<Namenode>,
     now: Timestamp,
@@ -111,7 +111,7 @@ async fn pass(
                 Ok((due, entries, reached, early))
             });
             (due, entries, reached, early) = page.await?;
-            // What a session has for itself stays until a later pass.
+            // Delegated entries stay until a later pass.
             if due.is_empty() || due == last {
                 break;
             }

@@ -38,7 +38,7 @@ fn a_chunk_moves_to_the_emptier_node_and_leaves_the_fullest_one() {
         (datanodes.iter().filter(|node| node.sealed.contains_key(&chunk)).count() == 3).then_some(())
     });
 
-    // 10 % of each disk is in use. Now those that have the chunk fill, one more than the others.
+    // 10 % of each disk is in use. Now the chunk's holders fill up, one of them more than the others.
     let mut holders = Vec::new();
     for node in datanodes.iter_mut().filter(|node| node.sealed.contains_key(&chunk)) {
         node.free_gib = 75 - 5 * holders.len() as u64;
@@ -54,7 +54,7 @@ fn a_chunk_moves_to_the_emptier_node_and_leaves_the_fullest_one() {
     }
     assert_eq!((copies_ordered(&datanodes), balance(&client).wanted), (0, off));
 
-    // Within 30 points of each other, which is as uneven as they may be.
+    // The datanodes are within 30 points of each other, which is exactly the threshold.
     set_balance(&admin, Balance { on: true, points: 30 }).unwrap();
     until("that is known", || {
         datanodes.iter_mut().for_each(|node| node.beat(0));
@@ -67,7 +67,7 @@ fn a_chunk_moves_to_the_emptier_node_and_leaves_the_fullest_one() {
     let fullest = NodeId(holders[2]);
     until("the chunk has moved", || {
         datanodes.iter_mut().for_each(|node| node.beat(0));
-        // At no moment are there fewer than three good replicas that count.
+        // The row never counts fewer than three good replicas.
         let counted = live_replicas(&client, file.inode);
         assert!(counted.len() >= 3, "{counted:?}");
         (counted.len() == 3 && !counted.contains(&fullest)).then_some(())
@@ -78,8 +78,8 @@ fn a_chunk_moves_to_the_emptier_node_and_leaves_the_fullest_one() {
         gone.then_some(())
     });
     assert_eq!(copies_ordered(&datanodes), 1);
-    // These nodes' disks do not get emptier or fuller by it, so they stay apart. What is left has a copy on the
-    // emptiest.
+    // The move does not change the free space of these fake datanodes, so they stay uneven. The remaining data already
+    // has a replica on the emptiest one.
     until("it is seen that nothing more can be moved", || {
         datanodes.iter_mut().for_each(|node| node.beat(0));
         balance(&client).stuck.then_some(())

@@ -1,4 +1,4 @@
-//! The leader's side of compaction, with datanodes that only talk.
+//! The leader's side of compaction, with fake datanodes that store no data.
 
 use dfs_proto::msg::meta::Op;
 use dfs_proto::msg::node::Order;
@@ -7,7 +7,7 @@ use dfs_proto::{ChunkId, Epoch, RequestId, Role, SessionId, SetAttr};
 use crate::datanodes::{Datanode, File, info, write_file_of};
 use crate::support::{Client, Group, until};
 
-/// Bytes of the chunk that is mostly dead, and of what lives in it.
+/// The length of the mostly dead chunk, and that of its live data.
 const LEN: u32 = 8 << 20;
 const ALIVE: u32 = 1000;
 
@@ -19,7 +19,7 @@ fn datanodes(group: &Group) -> Vec<Datanode<'_>> {
     (11..=13).map(|id| Datanode::new(group, id)).collect()
 }
 
-/// A file of which the front is all that is left.
+/// A file of which only the beginning is left.
 fn mostly_dead(client: &Client<'_>, session: SessionId, datanodes: &mut [Datanode<'_>]) -> File {
     let file = write_file_of(client, session, datanodes, LEN);
     let set = SetAttr { size_bytes: Some(u64::from(ALIVE)), ..SetAttr::default() };
@@ -28,7 +28,7 @@ fn mostly_dead(client: &Client<'_>, session: SessionId, datanodes: &mut [Datanod
     file
 }
 
-/// The chunk that a node was told to gather last.
+/// The new chunk in the datanode's last compaction order.
 fn ordered(node: &Datanode<'_>) -> Option<ChunkId> {
     node.orders.iter().rev().find_map(|order| match order {
         Order::Gather { chunk, .. } => Some(*chunk),
@@ -48,7 +48,7 @@ fn what_lives_in_a_mostly_dead_chunk_is_gathered_and_the_old_one_goes() {
     let mut datanodes = datanodes(&group);
     let file = mostly_dead(&client, client.open_session().session, &mut datanodes);
     let old = file.chunk.chunk;
-    // One of them takes its time: as long as it does nothing is named elsewhere.
+    // One datanode is slow, and no extent is relocated until it has answered.
     datanodes[2].gathers = None;
     until("all are told to gather the chunk", || {
         beat(&client, &mut datanodes);

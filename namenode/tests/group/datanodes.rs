@@ -1,4 +1,4 @@
-//! The namenode's side of placement, seals, digests and repair, with datanodes that only talk.
+//! The namenode's side of placement, seals, digests and repair, with fake datanodes that store no data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::UdpSocket;
@@ -19,27 +19,27 @@ use crate::support::{Client, Group, make, until};
 
 pub const LEN: u32 = 4096;
 
-/// A datanode without a disk: remembers replicas and does what it is told.
+/// A datanode without a disk. It tracks its replicas in memory, and obeys orders.
 pub struct Datanode<'g> {
     pub id: u64,
-    /// What its machine sees of it: that somebody listens.
+    /// Keeps its port open, so that the leader's probes find a running process.
     port: UdpSocket,
     client: Client<'g>,
     pub sealed: BTreeMap<ChunkId, (Epoch, u32)>,
     /// The replicas whose seal it has missed.
     pub unsealed: BTreeMap<ChunkId, (Epoch, u32)>,
     pub outcomes: Vec<Outcome>,
-    /// What its disk has kept of each chunk that it has not sealed.
+    /// The length that its disk has kept of each unsealed chunk.
     kept: u32,
-    /// What it answers when it is to gather a chunk; nothing if that is `None`.
+    /// Its answer to a compaction order. With `None`, it does not answer.
     pub gathers: Option<Result<u64, String>>,
-    /// What it has in a journal.
+    /// The records in its replica of a journal.
     pub notes: Vec<Noted>,
-    /// Every order that came.
+    /// Every order that it has received.
     pub orders: Vec<Order>,
     pace: Pace,
     scanned: bool,
-    /// Of the hundred that its disk has.
+    /// The free space of its 100 GiB disk.
     pub free_gib: u64,
 }
 
@@ -98,7 +98,7 @@ impl<'g> Datanode<'g> {
         }
     }
 
-    /// One heartbeat to one namenode; carries out what comes back.
+    /// Sends one heartbeat to one namenode, and executes the orders in the reply.
     pub fn beat(&mut self, index: usize) {
         let Some(reply) = self.client.heartbeat(index, self.compose()) else { return };
         if !reply.leading {
@@ -204,7 +204,7 @@ pub fn write_file(client: &Client<'_>, datanodes: &mut [Datanode<'_>]) -> File {
     write_file_of(client, client.open_session().session, datanodes, LEN)
 }
 
-/// A chunk of three copies, as soon as so many datanodes are known.
+/// Allocates a chunk with three replicas, as soon as that many datanodes are known.
 pub fn new_chunk(
     client: &Client<'_>,
     leader: usize,
@@ -214,7 +214,7 @@ pub fn new_chunk(
     until("three datanodes are known", || {
         datanodes.iter_mut().for_each(|node| node.beat(leader));
         let allocate = Op::AllocateChunks { count: 1, replication: 3, avoid: Vec::new() };
-        // Each try is a request of its own: a refusal would be remembered.
+        // Each attempt is a new request, because a refusal would be stored.
         match client.mutate(next_id(), allocate) {
             Ok(OpReply::Chunks(mut chunks)) => chunks.pop().filter(|chunk| chunk.replicas.len() == 3),
             _ => None,
@@ -222,7 +222,7 @@ pub fn new_chunk(
     })
 }
 
-/// In one chunk of so many bytes.
+/// Writes a file of `len` bytes in one chunk.
 pub fn write_file_of(client: &Client<'_>, session: SessionId, datanodes: &mut [Datanode<'_>], len: u32) -> File {
     let leader = client.leader();
     let mut number = 0;
@@ -305,7 +305,7 @@ fn a_dead_datanodes_replicas_are_copied_and_the_returned_one_loses_what_is_super
     });
 }
 
-/// CONSISTENCY, section 9: "An uncounted replica of a sealed chunk is deleted only while a good counted one exists."
+/// CONSISTENCY, section 9: an uncounted replica of a sealed chunk is deleted only while a good counted replica exists.
 #[test]
 fn a_datanode_that_returns_as_the_last_one_keeps_what_was_superfluous_when_it_was_dead() {
     let group = group();
@@ -331,13 +331,13 @@ fn a_datanode_that_returns_as_the_last_one_keeps_what_was_superfluous_when_it_wa
     });
 }
 
-/// CONSISTENCY, section 9: "An uncounted replica of a sealed chunk is deleted only while a good counted one exists."
+/// CONSISTENCY, section 9: an uncounted replica of a sealed chunk is deleted only while a good counted replica exists.
 #[test]
 fn a_replica_that_turns_up_when_the_others_are_gone_is_kept() {
     let group = group();
     let client = group.client(Role::Client, 100);
     let mut datanodes: Vec<_> = (11..=14).map(|id| Datanode::new(&group, id)).collect();
-    // Takes no copy: what it has is what it had.
+    // This datanode accepts no copy, so any replica on it is an old one.
     datanodes[3].free_gib = 0;
     let file = write_file(&client, &mut datanodes);
     until_all_agree(&client, &mut datanodes);
@@ -378,7 +378,7 @@ fn a_further_replica_on_a_moved_disk_counts_only_once_it_is_verified() {
     });
 }
 
-/// CONSISTENCY, section 9: "only those that were read well since then count here and above".
+/// CONSISTENCY, section 9: after damage is found, only the replicas that were verified since then count.
 #[test]
 fn a_returned_replica_makes_up_for_a_bad_one_only_when_it_was_read() {
     let group = group();
@@ -410,7 +410,7 @@ fn a_returned_replica_makes_up_for_a_bad_one_only_when_it_was_read() {
     });
 }
 
-/// CONSISTENCY, section 9: "one whose machine says that nobody listens at its address is given up earlier".
+/// CONSISTENCY, section 9: a datanode whose machine reports its port as closed is declared dead earlier.
 #[test]
 fn a_datanode_whose_process_has_ended_is_given_up_without_waiting_for_one_that_is_cut_off() {
     let group = Group::formed(1, |config| {
@@ -456,7 +456,8 @@ fn a_replica_that_vanished_is_found_by_its_digest_and_made_again() {
     });
 }
 
-/// CONSISTENCY, section 9: "one on a node whose digest is not what the rows say makes up for none".
+/// CONSISTENCY, section 9: a replica on a datanode whose digest differs from the rows does not justify dropping
+/// another.
 #[test]
 fn of_too_many_replicas_the_one_that_vanished_goes() {
     let group = group();
@@ -484,7 +485,7 @@ fn a_chunk_whose_end_no_disk_has_is_cut_once_all_have_said_so_and_gets_its_copie
     let group = group();
     let client = group.client(Role::Client, 100);
     let mut datanodes: Vec<_> = (11..=14).map(|id| Datanode::new(&group, id)).collect();
-    // The power goes between the commit and the seal: one has kept more than the others.
+    // The power fails between the commit and the seal, and one datanode has kept more than the others.
     datanodes.iter_mut().for_each(|node| node.kept = 100 * node.id as u32);
     let file = write_file(&client, &mut datanodes);
     let holders: Vec<u64> = file.chunk.replicas.iter().map(|at| at.node.0).collect();
@@ -509,7 +510,7 @@ fn a_chunk_whose_end_no_disk_has_is_cut_once_all_have_said_so_and_gets_its_copie
         let status = client.status(0)?;
         let agree = status.datanodes.iter().all(|node| node.digest_agrees);
         let copied = chunk.lost > 0 && chunk.damaged.is_empty() && chunk.replicas.len() == 3;
-        // The count may be from before the cut.
+        // The count may be from before the truncation.
         let counted = (status.chunks.healthy, status.chunks.lost_ends) == (1, 1);
         (copied && counted && agree).then_some(())
     });
@@ -532,7 +533,7 @@ fn an_unknown_replica_of_a_deleted_chunk_is_deleted_and_one_never_heard_of_is_no
     let name = dfs_proto::Name::new("f").unwrap();
     let unlink = Op::Unlink { parent: InodeId::ROOT, name, hold: None };
     client.mutate(RequestId { session, number: 1 }, unlink).unwrap();
-    // A copy that turns up after its chunk was deleted, and one of a chunk from nowhere.
+    // A replica that turns up after its chunk was deleted, and one of an unknown chunk.
     let nowhere = ChunkId(1 << 40);
     datanodes[0].sealed.insert(file.chunk.chunk, (Epoch(1), LEN));
     datanodes[0].sealed.insert(nowhere, (Epoch(1), LEN));
@@ -618,7 +619,7 @@ fn writers_leave_a_slow_datanode_and_new_chunks_go_elsewhere() {
     let elsewhere = allocate(4).unwrap();
     assert!(elsewhere.iter().all(|chunk| chunk.replicas.len() == 3 && !on(chunk, 11)), "{elsewhere:?}");
 
-    // Without a fourth a slow copy is better than none, and nobody is sent away for nothing.
+    // Without a fourth datanode, a slow replica is better than none, so placement uses the slow datanode again.
     let dead = datanodes.pop().unwrap();
     until("one has died", || {
         datanodes.iter_mut().for_each(|node| node.beat(0));
@@ -657,18 +658,18 @@ fn a_decommissioned_node_is_emptied_before_its_replicas_stop_counting_and_cannot
         (datanodes.iter().filter(|node| node.sealed.contains_key(&file.chunk.chunk)).count() == 3).then_some(())
     });
     let leaver = datanodes.iter().find(|node| node.sealed.contains_key(&file.chunk.chunk)).unwrap().id;
-    // In service and alive: not to be removed.
+    // A live datanode in service cannot be removed.
     assert_eq!(change_duty(&admin, leaver, DutyChange::Remove, false).unwrap_err().kind, ErrorKind::InvalidArgument);
     let plan = change_duty(&admin, leaver, DutyChange::Decommission, true).unwrap();
     assert_eq!((plan.chunks, plan.bytes, plan.stuck, plan.lost), (1, u64::from(LEN), 0, 0));
     assert_eq!(duty(&client, leaver), Some(Duty::Serving));
-    // A client may not.
+    // A client may not change an admin state.
     assert_eq!(change_duty(&client, leaver, DutyChange::Decommission, false).unwrap_err().kind, ErrorKind::Forbidden);
 
     change_duty(&admin, leaver, DutyChange::Decommission, false).unwrap();
     until("the node is decommissioned", || {
         datanodes.iter_mut().for_each(|node| node.beat(0));
-        // At no moment are there fewer than three good replicas that count.
+        // The row never counts fewer than three good replicas.
         let counted = live_replicas(&client, file.inode);
         assert!(counted.len() >= 3, "{counted:?}");
         matches!(duty(&client, leaver), Some(Duty::Decommissioned { .. })).then_some(())
@@ -690,7 +691,7 @@ fn a_decommission_goes_on_under_the_next_leader_and_can_be_cancelled() {
     });
     {
         let (client, admin) = (group.client(Role::Client, 100), group.admin());
-        // As many nodes as copies: nothing can move, so the node stays on its way.
+        // With only as many datanodes as replicas, nothing can move, so the decommissioning does not end.
         let mut datanodes: Vec<_> = (11..=13).map(|id| Datanode::new(&group, id)).collect();
         let beat_all = |datanodes: &mut Vec<Datanode<'_>>| {
             datanodes.iter_mut().for_each(|node| (0..3).for_each(|index| node.beat(index)));

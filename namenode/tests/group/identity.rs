@@ -1,4 +1,4 @@
-//! CONSISTENCY.md, sections 11.3 and 11.4: a namenode that is not what it was takes part in nothing.
+//! CONSISTENCY.md, sections 11.3 and 11.4: a namenode that has lost or damaged its state takes no part in the group.
 
 use std::fs;
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -10,7 +10,7 @@ use dfs_proto::{ErrorKind, NodeId, Role, SessionId};
 use crate::request;
 use crate::support::{Group, kind, mkdir, until};
 
-/// A formed group with something in it; and a follower's place in it.
+/// A formed group with some data, and the index of a follower.
 fn formed() -> (Group, SessionId, usize) {
     let group = Group::formed(3, |_| {});
     let session = group.client(Role::Client, 100).open_session().session;
@@ -78,7 +78,8 @@ fn an_older_copy_of_a_disk_is_refused_also_under_a_new_leader() {
         let members = group.admin().members(group.admin().leader())?.members;
         members.iter().any(|member| member.node.0 == id && member.matched_index > Some(60)).then_some(())
     });
-    // It tells its floor before it goes; and the others are started anew, so that only what they keep of it is left.
+    // The follower reports its floor before it stops. The others restart, so that only their persisted records of it
+    // remain.
     group.stop(follower).unwrap();
     for other in (0..3).filter(|other| *other != follower) {
         group.stop(other).unwrap();
@@ -104,7 +105,7 @@ fn two_that_have_lost_their_disks_serve_nothing_and_begin_nothing() {
         fs::remove_dir_all(group.data_dir(wiped)).unwrap();
         group.restart(wiped);
     }
-    // While the third is away they do not know, and do not begin anew without it.
+    // While the third is down, the two wiped namenodes cannot tell that a cluster exists, and must not form a new one.
     let members =
         group.nodes.iter().map(|node| dfs_proto::msg::admin::Member { node: NodeId(node.id), addr: node.addr() });
     let initialize = dfs_proto::msg::admin::AdminRequest::Initialize {
@@ -124,7 +125,7 @@ fn two_that_have_lost_their_disks_serve_nothing_and_begin_nothing() {
         let reason = group.ended(wiped);
         assert!(reason.contains("disk"), "{reason}");
     }
-    // It has heard nobody lead, whatever its log says.
+    // It has not heard from a leader, whichever one its log names.
     assert_eq!(group.admin().status(third).unwrap().leader, None);
 }
 
@@ -153,7 +154,7 @@ fn files(dir: &Path) -> Vec<PathBuf> {
     found
 }
 
-/// Turns round one byte in the middle.
+/// Inverts one byte in the middle of the file.
 fn damage(path: &Path) {
     let len = fs::metadata(path).unwrap().len();
     let mut file = fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
@@ -169,7 +170,7 @@ fn a_damaged_file_of_the_log_or_the_state_never_makes_a_leader_with_a_hole() {
     let (mut group, session, follower) = formed();
     let data = group.data_dir(follower);
     let copied = data.with_extension("copy");
-    // Killed rather than stopped: what matters is in the logs of writes.
+    // Kill it instead of stopping it, so that the relevant data is still in the write-ahead logs.
     group.kill(follower);
     copy(&data, &copied);
     let kinds = [("log", ".log"), ("log", "MANIFEST"), ("log", "CURRENT"), ("state", "MANIFEST")];
@@ -189,7 +190,7 @@ fn a_damaged_file_of_the_log_or_the_state_never_makes_a_leader_with_a_hole() {
         made += 1;
         make(&group, session, made..=made);
     }
-    // What the state's own log has lost is in the Raft log.
+    // The Raft log restores what the state's write-ahead log has lost.
     damage_copy("state", ".log");
     group.restart(follower);
     made += 1;
@@ -204,7 +205,7 @@ fn a_damaged_file_of_the_log_or_the_state_never_makes_a_leader_with_a_hole() {
     assert_eq!(count(&group) as u64, made);
 }
 
-/// Has everybody count the hash of the state, and compares them.
+/// Has every namenode compute its state hash, and compares the hashes.
 fn all_states_are_one(group: &Group) {
     assert_eq!(group.admin().group(GroupRequest::CheckState), Ok(GroupReply::Changed));
     let hashes = || {
@@ -224,7 +225,7 @@ fn all_states_are_one(group: &Group) {
 fn all_states_have_one_hash_and_the_odd_one_out_stops() {
     let (mut group, session, follower) = formed();
     all_states_are_one(&group);
-    // A follower's state is given the hash of another one.
+    // Corrupt the state hash of a follower.
     group.stop(follower).unwrap();
     {
         let path = group.data_dir(follower).join("state/1");
@@ -241,7 +242,7 @@ fn all_states_have_one_hash_and_the_odd_one_out_stops() {
     assert_eq!(group.admin().group(GroupRequest::CheckState), Ok(GroupReply::Changed));
     let reason = group.ended(follower);
     assert!(reason.contains("differs") && reason.contains("dfs namenode replace"), "{reason}");
-    // And stays away.
+    // It also refuses to start again.
     group.restart(follower);
     assert!(group.ended(follower).contains("differs"));
     make(&group, session, 23..=24);

@@ -1,4 +1,4 @@
-//! Journals that a client has left.
+//! The replay of journals that ended sessions have left.
 
 use std::thread;
 
@@ -9,8 +9,8 @@ use dfs_proto::{Note, Noted, RequestId, Role, Timestamp};
 use crate::datanodes::{Datanode, group, new_chunk};
 use crate::support::{make, until};
 
-/// CONSISTENCY, section 4.1: "when so many have answered that at least one of these must be among them, the longest answer
-/// has every promise".
+/// CONSISTENCY, section 4.1: once enough replicas have answered that one of them must have synced the last write, the
+/// longest answer has every acknowledged write.
 #[test]
 fn who_looks_at_a_file_with_a_journal_that_was_left_sees_what_was_promised() {
     let group = group();
@@ -33,7 +33,7 @@ fn who_looks_at_a_file_with_a_journal_that_was_left_sees_what_was_promised() {
     let notes = [Noted { note: note(50), at: 60 }, Noted { note: note(900), at: 200 }];
     datanodes[0].notes = notes[..1].to_vec();
     datanodes[1].notes = notes.to_vec();
-    // One of three is away, and both others are wanted.
+    // One of the three datanodes is down, so both others must answer.
     datanodes.truncate(2);
     thread::scope(|scope| {
         let other = group.client(Role::Client, 101);

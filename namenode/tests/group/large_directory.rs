@@ -11,12 +11,12 @@ use dfs_proto::{Caller, InodeId, Name};
 
 use crate::support::Group;
 
-/// How many entries instead of 20,000.
+/// The environment variable that sets the number of entries, instead of 20,000.
 const ENTRIES: &str = "DFS_TEST_ENTRIES";
 
 const CLIENTS: u64 = 4;
 
-/// Requests of one client under way at a time.
+/// The concurrent requests of one client.
 const AT_ONCE: u64 = 64;
 
 fn name(kind: char, number: u64) -> Name {
@@ -28,7 +28,7 @@ async fn make(dfs: &Dfs, parent: InodeId, name: &Name, node: NewNode) -> InodeId
     dfs.make(&Caller::ROOT, parent, name, node, 0o644, options).await.unwrap().attr.inode
 }
 
-/// Every client works on its share of the numbers below `count`, with many requests under way.
+/// Every client works on its share of the numbers below `count`, with many concurrent requests.
 async fn by_all<F: Future<Output = ()> + Send + 'static>(
     clients: &[Arc<Dfs>],
     count: u64,
@@ -79,7 +79,7 @@ fn a_large_directory_lists_every_entry_once_while_others_come_and_go() {
         .await;
         let made = start.elapsed();
 
-        // Others come and go for as long as it is listed.
+        // Other entries are created and removed throughout the listing.
         let churn = tokio::spawn({
             let dfs = clients[1].clone();
             async move {
@@ -98,7 +98,7 @@ fn a_large_directory_lists_every_entry_once_while_others_come_and_go() {
         }
         assert!(seen.values().all(|&times| times == 1), "an entry was listed twice");
 
-        // Half of them go; a listing that began before goes on where it was.
+        // Half of the entries are removed. A listing that began earlier continues from its position.
         let first = clients[3].read_dir(&Caller::ROOT, directory, 0, 100, false).await.unwrap();
         let kept: Vec<Name> = first.entries.iter().map(|entry| entry.name.clone()).collect();
         by_all(&clients, entries / 2, move |dfs, number| async move {

@@ -1,4 +1,4 @@
-//! Locks: replicated, waited for in order, gone with their session.
+//! Advisory locks are replicated, granted in the order of arrival, and released with their session.
 
 use dfs_proto::msg::meta::{
     LockClaim, LockMode, LockOwner, LockRange, LockSpace, MetaReply, MetaRequest, Op, SessionGrant,
@@ -18,7 +18,7 @@ fn wait(client: &Client<'_>, session: SessionGrant, inode: InodeId, claim: LockC
     client.ask_leader(&MetaRequest::AwaitLock { session, inode, claim, detect_deadlock: true, wait_ms: 2000 })
 }
 
-/// Asks again until there is a chance, as clients do.
+/// Repeats the wait until the claim may succeed, as clients do.
 fn wait_for_chance(client: &Client<'_>, session: SessionGrant, inode: InodeId, claim: LockClaim) {
     until("a chance for the lock", || match wait(client, session, inode, claim) {
         Ok(MetaReply::Done) => Some(()),
@@ -44,7 +44,7 @@ fn locks_outlive_the_leader_and_go_with_their_session() {
     let client = group.client(Role::Client, 100);
     let lock = Op::Lock { inode: file, claim: claim(1, LockMode::Shared) };
     assert_eq!(kind(client.mutate(request(waiter.session, 1), lock.clone())), Some(ErrorKind::WouldBlock));
-    // A retry of what the old leader has done is answered and not done again.
+    // A retry of a request that the old leader has applied gets its stored reply.
     client.mutate(request(holder.session, 2), Op::Lock { inode: file, claim: claim(1, LockMode::Exclusive) }).unwrap();
     std::thread::scope(|scope| {
         let waiting = scope.spawn(|| {
@@ -67,7 +67,7 @@ fn two_owners_that_wait_for_each_other_are_told() {
     let exclusive = claim(1, LockMode::Exclusive);
     client.mutate(request(a.session, 3), Op::Lock { inode: one, claim: exclusive }).unwrap();
     client.mutate(request(b.session, 1), Op::Lock { inode: two, claim: exclusive }).unwrap();
-    // Whoever closes the circle is told, and gives way. That may be either.
+    // The session that completes the cycle gets the deadlock error, and releases its lock. It may be either one.
     let give_way_or_get_on = |session: SessionGrant, has: InodeId, wants: InodeId| {
         let client = group.client(Role::Client, 100);
         let told = until("a circle or a chance", || match wait(&client, session, wants, exclusive) {

@@ -43,7 +43,7 @@ fn a_retry_after_the_loss_of_the_leader_is_answered_and_not_done_twice() {
     {
         let client = group.client(Role::Client, 100);
         assert_eq!(client.mutate(request(session.session, 1), mkdir("a")).unwrap(), first);
-        // Really a second time is refused.
+        // The same operation under a new request number is refused.
         assert_eq!(kind(client.mutate(request(session.session, 2), mkdir("a"))), Some(ErrorKind::Exists));
         client.mutate(request(session.session, 3), mkdir("b")).unwrap();
         assert_ne!(client.leader(), leader);
@@ -103,7 +103,7 @@ fn a_namenode_away_for_longer_than_the_log_catches_up_by_a_snapshot() {
             let own = client.status(leader)?.namenodes.into_iter().find(|node| node.applied_index > 0)?;
             (own.snapshot_index > 0).then_some(own.applied_index)
         });
-        // And one that is asked for, which purges the log up to its end.
+        // Also request a snapshot, which purges the whole log.
         group.admin().ask(leader, &MetaRequest::Admin(AdminRequest::PurgeLog)).unwrap();
     }
     group.restart(away);
@@ -114,7 +114,7 @@ fn a_namenode_away_for_longer_than_the_log_catches_up_by_a_snapshot() {
             status.namenodes.iter().any(|node| node.applied_index >= applied && node.snapshot_index > 0).then_some(())
         });
     }
-    // Without the others' log it holds everything: it and one that was there are a majority.
+    // It has the whole state without the others' log, so it forms a majority with one of them.
     let leader = group.client(Role::Client, 100).leader();
     let other = (0..3).find(|index| *index != leader && *index != away).unwrap_or(leader);
     group.kill(other);
@@ -135,7 +135,7 @@ fn leaders_lost_one_right_after_the_other_take_nothing_acknowledged_with_them() 
             client.mutate(request(session.session, number), mkdir(&format!("d{number}"))).unwrap();
             leader = client.leader();
         }
-        // The one killed the round before may only just be starting, with a log that is behind.
+        // The namenode that was killed in the previous round may still be starting, with a log that is behind.
         group.kill(leader);
         group.client(Role::Client, 100).leader();
         group.restart(leader);

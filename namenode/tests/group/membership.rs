@@ -14,7 +14,7 @@ fn add(group: &Group, index: usize) -> GroupRequest {
     GroupRequest::Add(group.addr(index))
 }
 
-/// Makes directories as the load under which the group changes; returns how many there are.
+/// Creates directories as a load while the membership changes, and counts them.
 struct Load {
     session: SessionId,
     made: u64,
@@ -47,18 +47,18 @@ fn a_group_grows_from_one_to_three_to_five_and_shrinks_again_under_load() {
         let client = group.client(Role::Client, 100);
         load.some(&client);
         assert_eq!(group.admin().group(add(&group, new)), Ok(GroupReply::Changed));
-        // Asked again it is done already.
+        // Repeating the request succeeds without a further change.
         assert_eq!(group.admin().group(add(&group, new)), Ok(GroupReply::Changed));
         load.some(&client);
     }
     assert_eq!(group.admin().voters(), [1, 2, 3, 4, 5]);
-    // Two of five are lost, and the rest serves.
+    // Two of the five are lost, and the others keep serving.
     let leader = group.admin().leader();
     let lost = [leader, (leader + 1) % 5];
     lost.iter().for_each(|index| group.kill(*index));
     load.some(&group.client(Role::Client, 100));
     lost.iter().for_each(|index| group.restart(*index));
-    // Whoever leads may be among those that go, down to the last.
+    // Remove all but one member. The leader may be among those removed.
     for node in [1, 2, 3, 4] {
         let request = GroupRequest::Remove { node: NodeId(node) };
         assert_eq!(group.admin().group(request), Ok(GroupReply::Changed));
@@ -99,7 +99,7 @@ fn a_newcomer_that_ends_while_it_installs_a_snapshot_catches_up_when_it_is_start
     (0..10).for_each(|_| load.some(&group.client(Role::Client, 100)));
     let new = group.spare(tune);
     let live = group.data_dir(new).join("state/LIVE");
-    // Where the file is written that names another one.
+    // Block the path of the temporary file that would replace `LIVE`.
     let obstacle = live.with_extension("new");
     std::fs::create_dir(&obstacle).unwrap();
     let asked = MetaRequest::Admin(AdminRequest::Group(add(&group, new)));
@@ -136,7 +136,7 @@ fn one_that_is_lost_for_good_is_replaced_and_its_number_is_not_given_again() {
     assert_eq!(members.used, [1, 2, 3, 4].map(NodeId));
     let again = GroupRequest::Add(dfs_proto::msg::group::NamenodeAddr { node: old, ..group.addr(lost) });
     assert_eq!(kind(group.admin().group(again)), Some(ErrorKind::InvalidArgument));
-    // With the leader gone the new one makes up the majority.
+    // With the leader gone, the new member completes the majority.
     let leader = group.admin().leader();
     group.kill(leader);
     load.some(&group.client(Role::Client, 100));
@@ -156,7 +156,7 @@ fn a_change_that_would_leave_no_majority_is_refused() {
     });
     let refused = admin.group(GroupRequest::Remove { node: NodeId(group.nodes[alive].id) });
     assert_eq!(kind(refused), Some(ErrorKind::InvalidArgument));
-    // Nobody listens there.
+    // Nothing listens at this address.
     let nobody = GroupRequest::Add(dfs_proto::msg::group::NamenodeAddr {
         node: NodeId(9),
         name: "nn9".into(),
@@ -191,7 +191,7 @@ fn a_change_whose_leader_dies_is_finished_by_the_next_one() {
         let tls = group.certificate(Role::Admin, 901);
         let target = group.addr(leader);
         let request = add(&group, new);
-        // Asked without waiting for the answer, at the very leader that is about to die.
+        // Send the request to the leader that is about to die, without waiting for the reply.
         let (asked, go) = std::sync::mpsc::channel();
         let asking = group.runtime.spawn(async move {
             let tls = dfs_rpc::Tls::load(&tls).unwrap();

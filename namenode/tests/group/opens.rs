@@ -35,7 +35,7 @@ fn a_file_lives_without_a_name_until_the_last_session_has_closed_it() {
     let group = Group::formed(1, |_| {});
     let client = group.client(Role::Client, 100);
     let (a, b, c) = (client.open_session(), client.open_session(), client.open_session());
-    // Made and opened by one, opened by another, removed by a third.
+    // One session creates and opens the file, another opens it, and a third removes it.
     let file = create(&client, request(a.session, 1), "file");
     assert_eq!(open(&client, b, file), None);
     client.mutate(request(c.session, 1), unlink("file")).unwrap();
@@ -108,7 +108,7 @@ fn open_or_create(name: &str) -> Op {
     Op::Make { parent: InodeId::ROOT, name, node, mode: 0o644, exclusive: false, open, replication: None }
 }
 
-/// Asked again, it is answered from what is remembered, which was true when the command was applied.
+/// A repeated request gets its stored reply, which was true when the command was applied.
 #[test]
 fn a_file_that_was_opened_by_its_name_and_is_gone_before_that_is_noted_is_not_open() {
     let group = Group::formed(1, |_| {});
@@ -122,7 +122,7 @@ fn a_file_that_was_opened_by_its_name_and_is_gone_before_that_is_noted_is_not_op
             other => panic!("{other:?}"),
         };
         let inode = made(client.mutate(request(a.session, number), open_or_create(name)).unwrap());
-        // By another name than it was found under.
+        // The file gets another name than the one under which it was opened.
         let rename = Op::Rename {
             from_parent: InodeId::ROOT,
             from_name: Name::new(name).unwrap(),
@@ -132,7 +132,7 @@ fn a_file_that_was_opened_by_its_name_and_is_gone_before_that_is_noted_is_not_op
             hold: None,
         };
         client.mutate(request(b.session, 10 * number), rename).unwrap();
-        // Asked again while it has a name, and then while it is held: it is open.
+        // The repeated request finds the file open, both while it has a name and while it is held.
         assert_eq!(made(client.mutate(request(a.session, number), open_or_create(name)).unwrap()), inode);
         client.mutate(request(b.session, 10 * number + 1), unlink("renamed")).unwrap();
         assert_eq!(made(client.mutate(request(a.session, number), open_or_create(name)).unwrap()), inode);
@@ -146,7 +146,7 @@ fn a_file_that_was_opened_by_its_name_and_is_gone_before_that_is_noted_is_not_op
     }
 }
 
-/// The caller is told that it is not known whether the name is gone; until it is, nobody must find the file by it.
+/// The caller learns that the outcome of the removal is unknown. Until it is decided, no client may open the file.
 #[test]
 fn a_removal_that_nobody_waits_for_any_more_still_keeps_others_from_opening_the_file() {
     let mut group = Group::formed(3, |_| {});
@@ -173,7 +173,7 @@ fn a_removal_that_nobody_waits_for_any_more_still_keeps_others_from_opening_the_
     }
     others.iter().for_each(|index| group.restart(*index));
     let client = group.client(Role::Client, 100);
-    // Applied then, or lost with the lead of this namenode: whoever got the file keeps it.
+    // The removal was either applied or lost with that leadership. In both cases, a session that got the file keeps it.
     let opened = open(&client, b, file);
     client.mutate(request(a.session, 2), unlink("file")).unwrap();
     match opened {

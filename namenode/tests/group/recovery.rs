@@ -47,7 +47,7 @@ fn the_last_of_three_goes_on_with_everything_and_gets_new_company() {
     group.admin().ask_leader(&MetaRequest::Admin(AdminRequest::Backup(BackupRequest::LeaveSafeMode))).unwrap();
     client.mutate(request(session.session, 2), mkdir("new")).unwrap();
 
-    // One that was given up too early hears that it is none any more.
+    // A namenode that was wrongly given up as lost learns that it is no longer a member.
     group.restart(2);
     let reason = group.ended(2);
     assert!(reason.contains("from before a restore or recovery"), "{reason}");

@@ -1,4 +1,4 @@
-//! Clients that answer look-ups from memory, over a group whose leaders die.
+//! Clients that answer look-ups from their caches, while the group's leaders die.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,7 +18,7 @@ fn client(group: &Group, id: u64) -> Dfs {
     group.dfs(id, Options { remember: true, ..Options::default() })
 }
 
-/// A number that looks random, and is the same each time.
+/// A deterministic pseudo-random number.
 fn draw(step: u64, what: u64, below: u64) -> u64 {
     let mut bits = (step * 31 + what).wrapping_add(1).wrapping_mul(0x9E37_79B9_7F4A_7C15);
     bits ^= bits >> 29;
@@ -65,7 +65,7 @@ fn what_one_client_changes_no_other_sees_as_it_was_whoever_leads() {
                     model.insert(which, mode);
                 }
             }
-            // Everybody looks at everything, so that all of it is remembered everywhere.
+            // Every client looks up every name, so that all caches have all of them.
             for (reader, dfs) in clients.iter().enumerate() {
                 for (which, name) in names.iter().enumerate() {
                     let found = dfs.lookup(&Caller::ROOT, InodeId::ROOT, name).await;
@@ -142,7 +142,7 @@ fn a_directory_that_its_maker_knows_whole_has_what_others_put_into_it() {
 fn who_is_refused_because_of_a_change_hears_so_when_nobody_believes_what_was_before() {
     let group = Group::formed(3, |_| {});
     let mut names = (0..).map(|number| format!("lock{number}"));
-    // Again if the leader changes meanwhile.
+    // Try again if the leader changes meanwhile.
     until("a refusal while somebody watches", || refused_while_another_believes(&group, &names.next()?));
 }
 
@@ -168,8 +168,8 @@ fn a_single_namenode_grants_a_cache_lease_and_honours_it_after_a_restart() {
     assert!(Moment::now() >= expires, "a change was acknowledged while a cache could still hide it");
 }
 
-/// One session remembers that there is no such name and does not answer when it is told otherwise; another one makes the
-/// name, and a third one tries to. `None` if the first one was not told.
+/// One session caches the absence of a name, and does not acknowledge the invalidation. Another session creates the
+/// name, and a third tries to. `None` if the first session got no invalidation.
 fn refused_while_another_believes(group: &Group, name: &str) -> Option<()> {
     let [believer, maker, late] = [601, 602, 603].map(|id| group.client(Role::Client, id));
     let [believing, making, trying] = [&believer, &maker, &late].map(|client| client.open_session().session);

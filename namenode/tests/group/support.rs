@@ -1,5 +1,4 @@
-//! A group of namenodes over real QUIC on loopback, each in a runtime of its own, so that one can be
-//! killed without being asked.
+//! A group of namenodes over real QUIC on loopback. Each has its own runtime, so that a test can kill it abruptly.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
@@ -28,9 +27,10 @@ pub struct Group {
     dir: tempfile::TempDir,
     authority: Authority,
     pub nodes: Vec<Node>,
-    /// Where the test itself runs.
+    /// The runtime of the test itself.
     pub runtime: Runtime,
-    /// Who answered as leader last: asked first, because one that has ended by itself is noticed by its silence only.
+    /// The namenode that last answered as the leader. It is asked first, because asking one that has stopped by itself
+    /// costs a timeout.
     answered: AtomicUsize,
 }
 
@@ -41,7 +41,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Where clients reach it.
+    /// The address at which clients reach it.
     pub fn addr(&self) -> SocketAddr {
         self.config.listen
     }
@@ -50,7 +50,7 @@ impl Node {
 impl Group {
     /// Starts `count` namenodes that do not know of any cluster yet.
     pub fn start(count: usize, tune: impl Fn(&mut Config)) -> Group {
-        // Shows what the namenodes say: DFS_LOG=info cargo test ... -- --nocapture
+        // To see the namenodes' logs: DFS_LOG=info cargo test ... -- --nocapture
         if let Ok(filter) = std::env::var("DFS_LOG") {
             let _ = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).try_init();
         }
@@ -99,7 +99,7 @@ impl Group {
         Node { id: own.id, config, running: None }
     }
 
-    /// Starts a further, empty namenode that knows where those before it were; they do not know of it.
+    /// Starts another empty namenode. It has the addresses of the earlier ones, but they do not know it.
     pub fn spare(&mut self, tune: impl Fn(&mut Config)) -> usize {
         let id = self.nodes.len() as u64 + 1;
         let own = Peer { id, name: format!("nn{id}"), addr: free_addr(), raft_addr: free_addr() };
@@ -120,7 +120,7 @@ impl Group {
         index
     }
 
-    /// As an administrator names it when it is to be added.
+    /// The namenode's addresses, as an administrator gives them to add it.
     pub fn addr(&self, index: usize) -> NamenodeAddr {
         let config = &self.nodes[index].config;
         NamenodeAddr {
@@ -131,7 +131,7 @@ impl Group {
         }
     }
 
-    /// The client library, with a certificate of this number.
+    /// The client library, with a certificate that has this ID.
     pub fn dfs(&self, id: u64, options: Options) -> Dfs {
         self.dfs_as(Role::Client, id, options)
     }
@@ -184,7 +184,7 @@ impl Group {
         }
     }
 
-    /// As `start`, and makes the cluster.
+    /// As `start`, and also initializes the cluster.
     pub fn formed(count: usize, tune: impl Fn(&mut Config)) -> Group {
         let group = Group::start(count, tune);
         // On a busy machine, the request is repeated although its first attempt succeeds.
@@ -200,7 +200,7 @@ impl Group {
         let runtime = Runtime::new().unwrap();
         let shutdown = CancellationToken::new();
         let (config, token) = (node.config.clone(), shutdown.clone());
-        // What was killed may hold its files and its port a moment longer.
+        // A killed namenode may hold its files and its port a moment longer.
         let task = runtime.spawn(async move {
             let deadline = Instant::now() + DEADLINE;
             loop {
@@ -220,15 +220,15 @@ impl Group {
         node.running = Some((runtime, shutdown, task));
     }
 
-    /// Ends a namenode in the middle of whatever it does.
+    /// Kills a namenode in the middle of its work.
     pub fn kill(&mut self, index: usize) {
         let (runtime, ..) = self.nodes[index].running.take().unwrap();
-        // Tasks end at their next await; only what a thread has begun is waited for, as RocksDB must not
-        // be in use when the test process ends.
+        // Tasks end at their next await. This waits only for work on blocking threads, because RocksDB must not be in
+        // use when the test process ends.
         runtime.shutdown_timeout(DEADLINE);
     }
 
-    /// Stops a namenode in order.
+    /// Stops a namenode gracefully.
     pub fn stop(&mut self, index: usize) -> anyhow::Result<()> {
         let (runtime, shutdown, task) = self.nodes[index].running.take().unwrap();
         shutdown.cancel();
@@ -288,7 +288,7 @@ pub fn free_addr() -> SocketAddr {
     (0..PORTS).find_map(bind_next).expect("a free port").local_addr().unwrap()
 }
 
-/// Tries until `attempt` gives something, or fails the test.
+/// Retries until `attempt` returns a value, or fails the test.
 pub fn until<T>(what: &str, mut attempt: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + DEADLINE;
     loop {
@@ -312,7 +312,7 @@ impl Client<'_> {
         self.ask_for(index, request, Duration::from_secs(4))
     }
 
-    /// One request to one namenode, which may take so long to answer.
+    /// One request to one namenode, with `patience` as its deadline.
     pub fn ask_for(&self, index: usize, request: &MetaRequest, patience: Duration) -> Result<MetaReply, RpcError> {
         let target = self.target(index);
         self.group.runtime.block_on(async {
@@ -330,7 +330,7 @@ impl Client<'_> {
         Target { plane: Plane::Meta, role: Role::Namenode, node: NodeId(node.id), addr: node.config.listen }
     }
 
-    /// Opens the stream on which a session is told what to forget, and returns its number too.
+    /// Opens a session's cache stream, and also returns the stream's number.
     pub fn watch(&self, session: SessionId) -> Result<(u64, SendStream, RecvStream), RpcError> {
         let target = self.target(self.leader());
         let opened = async {
@@ -344,7 +344,7 @@ impl Client<'_> {
         self.group.runtime.block_on(async { tokio::time::timeout(DEADLINE, opened).await }).unwrap()
     }
 
-    /// Asks whoever leads, through elections, until there is an answer.
+    /// Sends a request to the leader, and retries through elections until it gets a reply.
     pub fn ask_leader(&self, request: &MetaRequest) -> Result<MetaReply, WireError> {
         let mut next = self.group.answered.load(Ordering::Relaxed);
         until("an answer of the leader", || {
@@ -367,7 +367,7 @@ impl Client<'_> {
         let members = members.map(|node| Member { node: NodeId(node.id), addr: node.config.listen }).collect();
         let request = AdminRequest::Initialize { cluster: CLUSTER, members, default_replication: 3, min_copies: 2 };
         let request = MetaRequest::Admin(request);
-        // A group is formed when all of it is there.
+        // The group can be formed only when all its members are running.
         until("the first namenode's answer", || match self.ask(0, &request) {
             Ok(_) => Some(Ok(())),
             Err(RpcError::Refused(error)) if error.kind == ErrorKind::Unavailable => None,
@@ -376,7 +376,7 @@ impl Client<'_> {
         })
     }
 
-    /// Asks the leader about the group itself, again for as long as a change takes.
+    /// Sends a request about the group to the leader, and repeats it until the change is complete.
     pub fn group(&self, request: GroupRequest) -> Result<GroupReply, WireError> {
         match self.ask_leader(&MetaRequest::Admin(AdminRequest::Group(request)))? {
             MetaReply::Admin(reply) => match *reply {
@@ -398,9 +398,9 @@ impl Client<'_> {
         }
     }
 
-    /// The numbers of the voters, as the leader knows them.
+    /// The IDs of the voters, as the leader knows them.
     pub fn voters(&self) -> Vec<u64> {
-        // Another one may not have heard of the last change yet.
+        // A follower may not have seen the last change yet.
         let members = until("the leader's members", || self.members(self.leader()));
         let voters = members.members.iter().filter(|member| member.role == MemberRole::Voter);
         voters.map(|member| member.node.0).collect()
@@ -416,7 +416,7 @@ impl Client<'_> {
         }
     }
 
-    /// The leader's index in the group, as the leader itself says it.
+    /// The leader's index in the group, as confirmed by the leader itself.
     pub fn leader(&self) -> usize {
         until("a leader", || {
             (0..self.group.nodes.len()).filter(|index| self.group.nodes[*index].running.is_some()).find(|index| {

@@ -1,4 +1,7 @@
-//! `/metrics`, `/healthz` and `/readyz`.
+//! The HTTP endpoints `/metrics`, `/healthz` and `/readyz`.
+//!
+//! A role supplies its state through a `Probe`. Every question to the role has a deadline, and only one scrape runs at
+//! a time.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};

@@ -1,4 +1,7 @@
-//! How much memory this process may use.
+//! Finds out how much memory this process may use.
+//!
+//! The result is the machine's memory, or the lowest limit of the process's control group and its ancestors if that is
+//! less.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,7 @@
-//! The one timing point of an operation: its latency histogram, its error counter and the log of slow operations.
+//! Records the duration of an operation in one place: its latency histogram, its error counter and the log of slow
+//! operations.
+//!
+//! Each kind of operation lives in a static, and registers its metrics at its first use.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};

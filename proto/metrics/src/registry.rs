@@ -1,4 +1,6 @@
 //! The process's metrics: handles for events, and a fresh sample of state for each scrape.
+//!
+//! A handle records only if it was created after `install`. Sampled state is not kept between scrapes.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -21,7 +23,7 @@ type Sampler = Box<dyn Fn(&Sample) + Send>;
 
 static SAMPLERS: Mutex<Vec<Sampler>> = Mutex::new(Vec::new());
 
-/// Has `sampler` called at every scrape, for state that the role's `Probe` cannot reach. It must not block.
+/// Calls `sampler` at every scrape, for state that the role's `Probe` cannot reach. It must not block.
 pub fn on_scrape(sampler: impl Fn(&Sample) + Send + 'static) {
     if RECORDER.get().is_some() {
         SAMPLERS.lock().push(Box::new(sampler));

@@ -1,4 +1,7 @@
-//! The HTTP server of every role. It has its own thread and runtime, so no request can delay Raft or a heartbeat.
+//! The HTTP server of every role.
+//!
+//! It has its own thread and runtime, so no request can delay Raft or a heartbeat. The number of connections is
+//! bounded, and reads, handlers and writes have deadlines.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;

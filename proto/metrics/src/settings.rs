@@ -1,4 +1,6 @@
-//! The monitoring keys of a node's configuration file.
+//! The monitoring keys of a node's configuration file, and the default address of its HTTP server.
+//!
+//! The default is a loopback address whose port follows from the node's UDP port, so it is the same at every start.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! What one stream of QUIC carries by itself, with both ends on this machine: `cargo bench -p dfs-rpc`. A client cannot
-//! read faster from one datanode over a network, whatever else is done.
+//! Measures the throughput of one bare QUIC stream, with both ends on this machine: `cargo bench -p dfs-rpc`. This is
+//! an upper bound on how fast a client can read from one datanode over a network.
 
 use std::hint::black_box;
 use std::net::SocketAddr;
@@ -14,14 +14,15 @@ use quinn::{ClientConfig, Connection, Endpoint, EndpointConfig, ServerConfig, Tr
 use rustls::RootCertStore;
 use rustls_pki_types::PrivateKeyDer;
 
-/// Bytes of a packet that fits a datagram of an ordinary network, of one that fits a jumbo frame, and of the longest. That is cut
-/// into fragments only where loopback is narrow: `unshare -n sh -c 'ip link set lo up mtu 1500 && cargo bench -p dfs-rpc'`.
+/// The packet sizes: one that fits a datagram on an ordinary network, one that fits a jumbo frame, and the maximum. The
+/// largest is fragmented only if loopback has a small MTU: `unshare -n sh -c 'ip link set lo up mtu 1500 && cargo bench
+/// -p dfs-rpc'`.
 const PACKETS: [u16; 3] = [1452, 6500, dfs_rpc::PACKET_MAX];
 
 const BYTES: usize = 64 << 20;
 const PIECE: usize = 256 << 10;
 
-/// Kernel buffers of a socket: with the usual ones packets are lost.
+/// The size of a socket's kernel buffers. The default size causes packet loss.
 const SOCKET_BUFFER: usize = 4 << 20;
 
 fn endpoint(server: Option<ServerConfig>) -> Endpoint {
@@ -39,7 +40,7 @@ fn transport(packet: u16) -> Arc<TransportConfig> {
     let window = VarInt::from_u32(16 << 20);
     config.initial_mtu(packet).mtu_discovery_config(None);
     config.stream_receive_window(window).receive_window(window).send_window(window.into_inner());
-    // quinn's own first window is smaller than the longest packet, and nothing would ever be sent.
+    // quinn's default initial window is smaller than the largest packet, so it would never send anything.
     let mut cubic = CubicConfig::default();
     cubic.initial_window(10 * u64::from(packet));
     config.congestion_controller_factory(Arc::new(cubic));
@@ -60,7 +61,7 @@ fn tls() -> (rustls::ServerConfig, rustls::ClientConfig) {
     (server, client.with_root_certificates(roots).with_no_client_auth())
 }
 
-/// A connection on each stream of which the other end sends `BYTES`.
+/// Opens a connection whose peer sends `BYTES` on each stream.
 async fn connect(packet: u16) -> (Endpoint, Connection) {
     let (server_tls, client_tls) = tls();
     let mut config = ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(server_tls).unwrap()));

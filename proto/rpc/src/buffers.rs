@@ -1,5 +1,8 @@
-//! Memory for the mebibytes in which files are streamed. A process keeps some for good, in huge pages where the kernel gives
-//! them: such a buffer is one piece to a disk and to the processor's address translation, and not 256.
+//! Page-aligned buffers for streaming file data.
+//!
+//! The process keeps a permanent pool of large buffers, in huge pages if the kernel provides them. Such a buffer is one
+//! contiguous piece for a disk and for the processor's address translation, instead of 256. A reused buffer contains
+//! old data, so its user must overwrite every byte that it exposes.
 
 use std::sync::LazyLock;
 
@@ -7,27 +10,28 @@ use bytes::Bytes;
 use memmap2::{Advice, MmapMut};
 use parking_lot::Mutex;
 
-/// Bytes of a page of memory, and no disk's sector is larger: what goes past the page cache is aligned to this.
+/// The size of a memory page, and the alignment for direct I/O. No disk has larger sectors.
 pub const PAGE: usize = 4096;
 
-/// Bytes of a kept buffer: a mebibyte, and a frame at each end that reaches beyond it.
+/// The size of a pooled buffer: 1 MiB, plus an overlapping frame at each end.
 const KEPT_LEN: usize = (1 << 20) + 2 * dfs_proto::limits::FRAME_MAX as usize;
 
-/// Kept buffers: 36 MiB, of which only those take memory that were needed at one time.
+/// The number of pooled buffers, 36 MiB in total. Only those that have been used take memory.
 const KEPT: usize = 32;
 
-/// Who wants less gets memory of his own: a long buffer with few bytes would be more than they are counted for.
+/// Smaller requests get their own allocation, because a pooled buffer would take more memory than their callers account
+/// for.
 const LEN_MIN: usize = 512 << 10;
 
-/// The one that came back last is taken first.
+/// The free pooled buffers. The most recently returned one is reused first.
 static SPARE: LazyLock<Mutex<Vec<&'static mut [u8]>>> = LazyLock::new(|| {
     let Ok(memory) = MmapMut::map_anon(KEPT * KEPT_LEN) else { return Mutex::default() };
-    // Small pages do as well, more slowly.
+    // Normal pages work too, only more slowly.
     let _ = memory.advise(Advice::HugePage);
     Mutex::new(Box::leak(Box::new(memory)).chunks_mut(KEPT_LEN).collect())
 });
 
-/// Bytes that begin with a page. One of the kept buffers if one is spare and fits, else memory of its own.
+/// A page-aligned buffer. It comes from the pool if one is free and the size fits, and is otherwise allocated.
 pub struct Buffer {
     memory: Memory,
     len: usize,
@@ -36,12 +40,12 @@ pub struct Buffer {
 
 enum Memory {
     Kept(&'static mut [u8]),
-    /// With how many bytes lie in front of its first page.
+    /// An allocation, and the number of padding bytes before its first page boundary.
     Own(Vec<u8>, usize),
 }
 
 impl Buffer {
-    /// An empty one that can grow to so many bytes.
+    /// An empty buffer that can grow to `capacity` bytes.
     pub fn with_capacity(capacity: usize) -> Buffer {
         let kept = if (LEN_MIN..=KEPT_LEN).contains(&capacity) { SPARE.lock().pop() } else { None };
         let memory = kept.map(Memory::Kept).unwrap_or_else(|| {
@@ -53,10 +57,11 @@ impl Buffer {
         Buffer { memory, len: 0, capacity }
     }
 
-    /// `more` bytes at its end, all of which have to be written before they are shown: what was there belongs to others.
+    /// Extends the buffer by `more` bytes, and returns them. The caller must overwrite all of them, because they may
+    /// hold another user's data.
     ///
     /// # Panics
-    /// Beyond its capacity.
+    /// If the buffer would exceed its capacity.
     pub fn grow(&mut self, more: usize) -> &mut [u8] {
         let before = self.len;
         self.len += more;
@@ -70,12 +75,12 @@ impl Buffer {
         }
     }
 
-    /// Takes `less` bytes off its end.
+    /// Removes `less` bytes from the end.
     pub fn shrink(&mut self, less: usize) {
         self.len = self.len.saturating_sub(less);
     }
 
-    /// It is spare again when nobody has any part of these any more.
+    /// Converts the buffer to `Bytes`. A pooled buffer returns to the pool when the last slice of it is dropped.
     pub fn freeze(self) -> Bytes {
         Bytes::from_owner(self)
     }

@@ -1,3 +1,8 @@
+//! Sends one request and receives its reply, on a stream of their own.
+//!
+//! These functions never retry. After a timeout or a lost connection, the caller cannot tell whether the peer executed
+//! the request.
+
 use std::borrow::Borrow;
 use std::time::Duration;
 
@@ -10,8 +15,8 @@ use serde::de::DeserializeOwned;
 use crate::endpoint::Connection;
 use crate::error::RpcError;
 
-/// One request and one reply on a stream of its own. When `deadline` passes the stream is given up;
-/// whether the request was carried out is then unknown.
+/// Sends one request and receives its reply on a new stream. When `deadline` passes, the stream is abandoned, and the
+/// request may or may not have been executed.
 pub async fn call<Q: Serialize, A: DeserializeOwned>(
     connection: &Connection,
     request: &Q,
@@ -20,7 +25,7 @@ pub async fn call<Q: Serialize, A: DeserializeOwned>(
     tokio::time::timeout(deadline, ask(connection, request)).await.unwrap_or_else(|_| late(deadline))
 }
 
-/// As `call`, for whoever has a deadline for more than this.
+/// As `call`, but without a deadline, for a caller that enforces its own.
 pub async fn ask<Q: Serialize, A: DeserializeOwned>(connection: &Connection, request: &Q) -> Result<A, RpcError> {
     let (mut send, mut recv) = connection.open().await?;
     send.send_request(request).await?;

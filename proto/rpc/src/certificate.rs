@@ -1,4 +1,6 @@
 //! This process's own certificate, which can be replaced while connections are being accepted and made.
+//!
+//! A successor must match the process's private key, and is not adopted if the current certificate outranks it.
 
 use std::fs;
 use std::io::{self, Write};
@@ -56,7 +58,7 @@ pub(crate) struct Own {
 pub(crate) struct Current {
     pub certified: Arc<CertifiedKey>,
     pub validity: Validity,
-    /// Of the certificate in the file, which is the one that a restart finds.
+    /// The validity of the certificate in the file, which is the one that a restart finds.
     pub stored: Validity,
 }
 
@@ -94,7 +96,7 @@ impl Own {
         is_adopted
     }
 
-    /// The file has the certificate that is in use.
+    /// Records that the file now has the certificate that is in use.
     pub fn stored(&self) {
         let mut current = self.current.write();
         current.stored = current.validity;

@@ -1,9 +1,11 @@
-//! Large reads past the page cache (`O_DIRECT`), the first time that a range is asked for. Most of what is streamed is read once,
-//! and to find, clear and fill pages for it is work that a processor does for nothing. What is asked for again goes through the
-//! cache and stays there, as in 2Q (Johnson and Shasha, VLDB 1994).
+//! Large reads that bypass the page cache (`O_DIRECT`) the first time that a range is requested.
 //!
-//! The cache itself remembers what was asked for: a look at one page of a range has the kernel fetch that page, and the next
-//! look finds it. So a range is forgotten when the kernel needs the room, and one that is in the cache anyway is read from there.
+//! Most streamed data is read only once, so allocating, clearing and filling cache pages for it wastes processor time.
+//! A range that is requested again goes through the cache and stays there, as in 2Q (Johnson and Shasha, VLDB 1994).
+//!
+//! The page cache itself records which ranges were requested: probing one page of a range makes the kernel fetch that
+//! page, and the next probe finds it. A range is therefore forgotten when the kernel needs the memory, and a range that
+//! is already cached is read from the cache.
 
 use std::fs::File;
 use std::io::{self, IoSliceMut};
@@ -14,15 +16,15 @@ use rustix::io::{Errno, ReadWriteFlags, pread, preadv2};
 
 use crate::buffers::{self, PAGE};
 
-/// Less is not what streams ask for, and its neighbours may be wanted next.
+/// A smaller read is not part of a stream, and the bytes around it may be needed next.
 pub const COLD_MIN: u32 = 512 << 10;
 
-/// The `len` bytes at `offset` of a file that nobody else has open through this descriptor, which reads nothing ahead from here on.
-/// `None`: they are for an ordinary read, which also tells what is wrong if something is.
+/// Reads `len` bytes at `offset` directly if they are not cached. The caller must be the only user of the descriptor,
+/// whose read-ahead this turns off. After `None`, the caller does an ordinary read, which also reports any error.
 pub fn read(file: &File, offset: u64, len: usize) -> io::Result<Option<Bytes>> {
-    // The pages behind a range would else say that the next one was asked for, which mostly is another node's to serve.
+    // Read-ahead would make the next range look requested, although another datanode usually serves that one.
     fadvise(file, 0, None, Advice::Random)?;
-    // The frames at its ends may have been read with its neighbours.
+    // Probe the middle, because the frames at the ends may have been read with the neighbouring ranges.
     let middle = offset + len as u64 / 2;
     let is_cold = preadv2(file, &mut [IoSliceMut::new(&mut [0])], middle, ReadWriteFlags::NOWAIT) == Err(Errno::AGAIN);
     if is_cold { read_direct(file, offset, len) } else { Ok(None) }
@@ -51,7 +53,7 @@ mod tests {
 
     const RANGE: usize = COLD_MIN as usize;
 
-    /// On the disk of this program, and not in its cache: the folder for temporary files may be memory.
+    /// An uncached file on the disk that holds this program. The temporary directory may be in memory.
     fn on_disk(len: usize) -> (File, Vec<u8>) {
         let bytes: Vec<u8> = (0..len).map(|at| (at % 251) as u8).collect();
         let mut file = tempfile::tempfile_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap();
@@ -75,7 +77,7 @@ mod tests {
     fn what_is_asked_for_again_is_left_to_the_cache() {
         let (file, bytes) = on_disk(RANGE);
         let end = Instant::now() + Duration::from_secs(60);
-        // Until the disk has brought that page.
+        // Repeat until the disk has delivered the probed page.
         while let Some(read) = read(&file, 0, RANGE).unwrap() {
             assert!(read == bytes && Instant::now() < end);
         }

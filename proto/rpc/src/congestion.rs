@@ -1,4 +1,7 @@
-//! A window that losses do not close, and packets that they make short.
+//! Congestion control with a minimum window.
+//!
+//! Losses never shrink the window below its floor. When they push it down to the floor, a connection with fragmented
+//! packets switches to short packets for a while.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -9,8 +12,8 @@ use quinn_proto::RttEstimator;
 
 use crate::udp;
 
-/// What may always be under way. CUBIC takes every loss for a full queue and halves its way down to two packets: with one of
-/// twenty lost at random a stream stands still most of the time, though nothing is crowded.
+/// The minimum congestion window. CUBIC treats every loss as congestion, and can shrink the window to two packets. With
+/// 5 % random loss, a stream would then stall most of the time although the network is not congested.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Floor {
     Packets(u64),
@@ -18,20 +21,20 @@ pub(crate) enum Floor {
 }
 
 impl Floor {
-    /// For packets of one datagram: 46 KiB on Ethernet, which even a slow link's queue holds, and which still fill a gigabit
-    /// at 0.3 ms.
+    /// The floor for packets of one datagram. It is 46 KiB on Ethernet, which fits into the queue of even a slow link,
+    /// and still fills a gigabit link at 0.3 ms.
     pub const OF_WHOLE: Floor = Floor::Packets(32);
 
-    /// As much for packets that may be cut into fragments: three of the longest.
+    /// About the same floor for packets that may be fragmented: three of the longest.
     pub const OF_LONG: Floor = Floor::Bytes(48 << 10);
 }
 
-/// For so long after a loss that has brought the window down to its floor no packet is cut into fragments. The network is the
-/// limit then and not the processors, and each datagram that it drops would take ten others along (Romanow and Floyd, "Dynamics
-/// of TCP Traffic over ATM Networks", 1994).
+/// After a loss has brought the window down to its floor, no packet is fragmented for this long. The network is then
+/// the bottleneck and not the processors, and each dropped datagram would waste ten others (Romanow and Floyd,
+/// "Dynamics of TCP Traffic over ATM Networks", 1994).
 const CROWDED: Duration = Duration::from_secs(10);
 
-/// Controllers of another kind, with a floor under their window.
+/// Wraps another kind of congestion controller, and puts a floor under its window.
 pub(crate) struct FlooredConfig<C>(pub Arc<C>, pub Floor);
 
 impl<C: ControllerFactory + Send + Sync + 'static> ControllerFactory for FlooredConfig<C> {

@@ -1,3 +1,8 @@
+//! Endpoints and their connections, over QUIC or over the in-memory network.
+//!
+//! Every `Connection` is mutually authenticated and serves one plane. A handshake has a deadline, and the connecting
+//! side verifies that it has reached the node that it wanted.
+
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,16 +22,16 @@ use crate::tls::Tls;
 use crate::trust::Trust;
 use crate::{certificate, memory, node_keys, quic, route};
 
-/// A handshake that takes longer is given up, by either side.
+/// Either side abandons a handshake that takes longer.
 pub(crate) const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(3);
 
 /// Handshakes that may wait to be accepted.
 pub(crate) const INCOMING_MAX: usize = 1024;
 
-/// The address of an endpoint that only dials.
+/// The address of an endpoint that makes only outgoing connections.
 const ANY_PORT: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
-/// Whom to connect to, for which plane. The certificate presented there must name just this node.
+/// The node to connect to, and the plane. The peer's certificate must name exactly this node.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Target {
     pub plane: Plane,
@@ -35,7 +40,7 @@ pub struct Target {
     pub addr: SocketAddr,
 }
 
-/// A UDP socket that speaks QUIC under this process's identity; or, on a network in memory, what stands for it.
+/// A UDP socket that speaks QUIC with this process's identity, or its equivalent on an in-memory network.
 #[derive(Clone)]
 pub struct Endpoint {
     inner: Inner,
@@ -48,7 +53,7 @@ enum Inner {
     Memory(memory::Endpoint),
 }
 
-/// A connection attempt of somebody.
+/// An incoming connection attempt.
 pub(crate) enum Incoming {
     Quic(Box<quinn::Incoming>),
     Memory(memory::Incoming),
@@ -62,7 +67,7 @@ impl Incoming {
         }
     }
 
-    /// Whether it is known to come from where it says.
+    /// Whether the peer's source address has been validated.
     pub fn is_proven(&self) -> bool {
         match self {
             Incoming::Quic(incoming) => incoming.remote_address_validated(),
@@ -70,10 +75,11 @@ impl Incoming {
         }
     }
 
-    /// Has the peer begin again with something that was sent to its address. Nothing is kept of it until then.
+    /// Sends a QUIC Retry, so that the peer must repeat its attempt with a token that was sent to its address. No state
+    /// is kept until then.
     pub fn demand_proof(self) {
         if let Incoming::Quic(incoming) = self {
-            // Fails only for one that has brought it.
+            // This fails only if the attempt already has such a token.
             let _ = incoming.retry();
         }
     }
@@ -137,7 +143,7 @@ impl Endpoint {
         }
     }
 
-    /// Whether an address is one of this machine.
+    /// Whether an address belongs to this machine.
     pub fn is_own(&self, ip: IpAddr) -> bool {
         match &self.inner {
             Inner::Quic(_) => route::is_own(ip),
@@ -157,7 +163,8 @@ impl Endpoint {
         matches!(self.inner, Inner::Quic(_))
     }
 
-    /// Connects within 3 s, or says why not. The peer has then proved to be `target.node` of our cluster.
+    /// Connects within 3 s, or fails with the reason. On success, the peer has proved that it is `target.node` of this
+    /// cluster.
     pub async fn connect(&self, target: &Target) -> Result<Connection, RpcError> {
         self.connect_from(0, target).await
     }
@@ -181,7 +188,7 @@ impl Endpoint {
         }
     }
 
-    /// Finishes the handshake of an accepted attempt and finds out who it is.
+    /// Finishes the handshake of an accepted attempt, and identifies the peer.
     pub(crate) async fn establish(&self, incoming: Incoming) -> Result<Connection, RpcError> {
         let addr = incoming.remote_address();
         let (line, peer, plane) = match (&self.inner, incoming) {
@@ -344,7 +351,7 @@ impl Connection {
         self.release
     }
 
-    /// A stream for one request. Waits while the peer has `STREAMS_MAX` of ours under way.
+    /// Opens a stream for one request. Waits while this side has `STREAMS_MAX` streams open.
     pub async fn open(&self) -> Result<(SendStream, RecvStream), RpcError> {
         if self.is_retired() {
             self.close();
@@ -393,7 +400,7 @@ impl Connection {
         }
     }
 
-    /// Where the peer speaks from.
+    /// The peer's IP address.
     pub fn peer_ip(&self) -> IpAddr {
         match &self.line {
             Line::Quic(line) => line.remote_address().ip().to_canonical(),
@@ -401,7 +408,7 @@ impl Connection {
         }
     }
 
-    /// Whether the peer's address is one of this machine.
+    /// Whether the peer's address belongs to this machine.
     pub fn is_local(&self) -> bool {
         match &self.line {
             Line::Quic(_) => self.near.is_local(self.peer_ip()),
@@ -413,7 +420,7 @@ impl Connection {
     pub(crate) async fn closed(&self) {
         match &self.line {
             Line::Quic(line) => _ = line.closed().await,
-            // Nothing waits beside one: there are no sockets in memory.
+            // Only streams over Unix sockets wait for this, and the in-memory network has none.
             Line::Memory(_) => std::future::pending().await,
         }
     }
@@ -425,7 +432,7 @@ impl Connection {
         }
     }
 
-    /// Datagrams received so far. Whoever lives sends one at least once a second.
+    /// The number of datagrams received so far. A live peer sends at least one per second.
     pub fn received(&self) -> u64 {
         match &self.line {
             // The traffic of the extra connections can delay this one's keep-alives.

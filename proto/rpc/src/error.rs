@@ -1,11 +1,15 @@
+//! The error type of connections, streams and calls.
+//!
+//! Every error maps to an `ErrorKind`, by which callers decide how to react.
+
 use std::net::SocketAddr;
 
 use dfs_proto::{ErrorKind, WireError};
 
-/// Why a connection, a stream or a call failed. Whoever holds one decides by `kind`.
+/// Why a connection, a stream or a call failed. Callers decide how to react by its `kind`.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum RpcError {
-    /// The peer answered, and the answer was no.
+    /// The peer replied with an error.
     #[error("{0}")]
     Refused(WireError),
     #[error("cannot reach {addr}: {reason}")]
@@ -14,7 +18,7 @@ pub enum RpcError {
     Timeout(u128),
     #[error("connection lost: {0}")]
     Closed(String),
-    /// What arrived is no message of this protocol.
+    /// The received bytes are not a valid message of this protocol.
     #[error("malformed message: {0}")]
     Malformed(String),
     /// Certificates or keys of this side cannot be used.
@@ -57,7 +61,7 @@ impl From<quinn::WriteError> for RpcError {
     }
 }
 
-/// A connection or a stream of it has ended, and this is what it said.
+/// The error for a connection or a stream that has ended, with the transport's reason.
 pub(crate) fn lost(error: impl std::error::Error) -> RpcError {
     // quinn's stream errors name the cause, such as a refused certificate, only in their source.
     RpcError::Closed(error.source().map_or_else(|| error.to_string(), |cause| cause.to_string()))

@@ -1,4 +1,6 @@
 //! An exclusive lock on a local file.
+//!
+//! Dropping the lock releases it at once, even if copies of the descriptor are still open.
 
 use std::fs::{File, TryLockError};
 

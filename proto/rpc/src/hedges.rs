@@ -1,4 +1,6 @@
-//! Limits hedged reads, which would otherwise double the load on datanodes that are all slow. Does no I/O.
+//! Limits hedged reads, which would otherwise double the load on datanodes that are all slow.
+//!
+//! Completed reads earn the tokens that hedges spend. This module does no I/O.
 
 use std::time::Duration;
 
@@ -29,7 +31,7 @@ pub struct HedgeBudget {
 }
 
 impl HedgeBudget {
-    /// Notes a completed read. `latency` counts from the request to the datanode that delivered it.
+    /// Records a completed read. `latency` counts from the request to the datanode that delivered it.
     pub fn earn(&mut self, bytes: u32, latency: Duration, now: Instant) {
         self.owed_requests = (self.owed_requests - 1).max(0);
         self.owed_bytes = (self.owed_bytes - i64::from(bytes)).max(0);

@@ -1,4 +1,7 @@
-//! A node's data folder: whose it is, and that only one process uses it.
+//! A node's data directory.
+//!
+//! Its `IDENTITY` file names the node that owns it, and no other node can open it. A lock ensures that only one process
+//! uses it at a time.
 
 use std::fs::{self, OpenOptions, Permissions, TryLockError};
 use std::io;
@@ -39,7 +42,8 @@ pub enum HomeError {
     },
 }
 
-/// An identified and locked data folder. The lock ends with the process, however that ends.
+/// A data directory whose identity has been checked and whose lock is held. The lock ends with the process, even after
+/// a crash.
 #[derive(Debug)]
 pub struct Home {
     dir: PathBuf,
@@ -55,7 +59,7 @@ pub(crate) struct IdentityFile {
     cluster: String,
     role: String,
     node: u64,
-    /// Drawn when the folder was made: tells a copy or a replacement from the original.
+    /// A random ID, chosen when the directory was created. It distinguishes a copy or a replacement from the original.
     disk: String,
 }
 
@@ -75,7 +79,7 @@ impl IdentityFile {
 }
 
 impl Home {
-    /// Opens a folder that must have been made for `me` before.
+    /// Opens an existing directory that belongs to `me`.
     pub fn open(dir: &Path, me: PeerIdentity) -> Result<Home, HomeError> {
         let file = read_identity(dir)?;
         let (found, disk) = file.parse(dir)?;
@@ -89,7 +93,7 @@ impl Home {
         Home::locked(dir, disk, file.is_encrypted())
     }
 
-    /// Opens the folder, or makes it `me`'s if it is absent or empty.
+    /// Opens the directory, or creates it for `me` if it is missing or empty.
     pub fn create_or_open(dir: &Path, me: PeerIdentity) -> Result<Home, HomeError> {
         Home::create_or_open_with(dir, me, None)
     }
@@ -135,7 +139,7 @@ impl Home {
         let path = dir.join(LOCK);
         let io = |source| HomeError::Io { path: path.clone(), source };
         let lock = OpenOptions::new().create(true).truncate(false).write(true).open(&path).map_err(io)?;
-        // Whoever can open it can lock it, and would keep the node from starting.
+        // Any user who can open the file can lock it, which would keep the node from starting.
         lock.set_permissions(Permissions::from_mode(0o600)).map_err(io)?;
         match FileLock::try_new(lock) {
             Ok(lock) => Ok(Home { dir: dir.to_owned(), disk, is_encrypted, _lock: lock }),
@@ -148,7 +152,7 @@ impl Home {
         &self.dir
     }
 
-    /// The number drawn when the folder was made.
+    /// The random ID that was chosen when the directory was created.
     pub fn disk(&self) -> u64 {
         self.disk
     }

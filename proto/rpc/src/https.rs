@@ -1,4 +1,6 @@
-//! The TLS configuration of a node's HTTPS port.
+//! The TLS configuration of a node's HTTPS port, for a certificate and a key in PEM files.
+//!
+//! Unlike the connections between peers, this port asks for no client certificate.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,8 +1,8 @@
-//! The protocol over QUIC: who may connect, how a message is framed, how long anything may take. And the same in
-//! memory, in virtual time, for simulations of whole clusters.
+//! The transport over QUIC: authentication, message framing and deadlines. It also has an in-memory network with
+//! virtual time, for simulations of whole clusters.
 //!
-//! quinn, rustls and rcgen stop here. Others see connections whose peer is known, streams that carry
-//! messages and raw bytes, and errors that say what to do next.
+//! This crate hides quinn, rustls and rcgen. Other crates see connections with authenticated peers, streams that carry
+//! messages and raw bytes, and errors that say how to react.
 
 pub mod address;
 pub mod buffers;
@@ -77,7 +77,7 @@ pub use tls::{Tls, TlsFiles, provider as crypto_provider};
 pub use udp::fragment::PACKET_MAX;
 pub use virtual_time::{OtherThread, VirtualTime};
 
-/// What our endpoints run on, for the benchmark, which looks at QUIC by itself.
+/// The quinn runtime that the endpoints use, for the benchmark that measures QUIC alone.
 pub fn surroundings() -> std::sync::Arc<dyn quinn::Runtime> {
     std::sync::Arc::new(udp::Surroundings::default())
 }

@@ -1,4 +1,6 @@
-//! Streams between processes of one machine. Unlike QUIC they can carry open files.
+//! Streams between processes on one machine, over Unix sockets. Unlike QUIC, they can carry file descriptors.
+//!
+//! The socket does not authenticate its peer, so the caller must check a ticket.
 
 use std::future::poll_fn;
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
@@ -25,15 +27,15 @@ use crate::runs;
 use crate::stream::{RecvStream, SendStream, framed};
 use crate::unix;
 
-/// Bytes that wait in a socket for their reader. The kernel's usual size makes the two take turns five times a MiB.
+/// The socket's buffer size. With the kernel's default, the writer and the reader would alternate five times per MiB.
 const SOCKET_BUFFER: usize = 1 << 20;
 
-/// Waits for connections from this machine, or rather from this network namespace.
+/// Accepts connections from this machine, or more precisely from this network namespace.
 pub struct LocalListener {
     inner: UnixListener,
 }
 
-/// A connection within this machine. The peer is nobody in particular: a ticket has to say who it is.
+/// A connection within this machine. The peer is anonymous until it presents a ticket.
 pub struct LocalStream {
     read: unix::ReadHalf,
     write: unix::WriteHalf,
@@ -69,7 +71,7 @@ impl LocalStream {
         let connect = || -> io::Result<OwnedFd> {
             let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
             let socket = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
-            // A listener with too many before us refuses at once: there is a network to go to.
+            // If the listener's backlog is full, this fails at once, and the caller can use the network instead.
             rustix::net::connect(&socket, &SocketAddrUnix::new_abstract_name(name.as_bytes())?)?;
             Ok(socket)
         };
@@ -102,7 +104,7 @@ impl LocalStream {
         self.recv_at_most(CONTROL_FRAME_MAX).await
     }
 
-    /// Receives a message of at most so many bytes.
+    /// Receives a message of at most `max` bytes.
     pub async fn recv_at_most<T: DeserializeOwned>(&mut self, max: usize) -> Result<T, RpcError> {
         let mut len = [0; 4];
         self.read_exact(&mut len).await?;
@@ -119,17 +121,17 @@ impl LocalStream {
         self.read.read_exact(buf).await.map_err(lost).map(drop)
     }
 
-    /// Waits until the peer has gone, or speaks although nothing is expected of it. Nothing is lost if the wait is
-    /// given up while the peer is there and silent.
+    /// Waits until the peer has disconnected, or sends unexpected data. Cancelling the wait loses nothing while the
+    /// peer is connected and silent.
     pub async fn ended(&mut self) {
-        // Whatever comes of it, bytes or none or an error, the stream cannot be used any more.
+        // After any result, whether data, the end or an error, the stream is unusable.
         let _ = self.read.read_u8().await;
     }
 
-    /// Makes it a stream like those of a connection. It keeps the connection beside it, and breaks off with it: by that
-    /// a silent peer is noticed.
+    /// Converts this into a stream like those of a connection. The stream keeps `connection` alive and fails when that
+    /// ends, which detects a silent peer.
     pub fn into_halves_beside(self, connection: &Connection) -> (SendStream, RecvStream) {
-        // Who may not have more than others gets as much as they. A smaller one costs time and no more.
+        // A process that may not exceed the system's limit gets that limit. A smaller buffer is only slower.
         if set_socket_send_buffer_size_force(&self.write, SOCKET_BUFFER).is_err() {
             _ = set_socket_send_buffer_size(&self.write, SOCKET_BUFFER);
         }
@@ -142,8 +144,8 @@ impl LocalStream {
         self.recv_files().await?.only()
     }
 
-    /// All that came with one byte, which should be one file. Where a peer may send anything, they are not to be dropped on
-    /// a thread that others need: a file system of its own may keep whoever closes a file waiting.
+    /// Receives all descriptors that came with one byte, which should be exactly one. If the peer is untrusted, do not
+    /// drop them on a shared thread: a file system that the peer controls can block the close.
     pub(crate) async fn recv_files(&mut self) -> Result<Files, RpcError> {
         let receive = || {
             let mut byte = [0];
@@ -175,7 +177,7 @@ impl LocalStream {
 
 pub(crate) struct Files {
     arrived: Vec<OwnedFd>,
-    /// No descriptor was free, for example, or there were too many.
+    /// Some descriptors were dropped, for example because none was free or the peer sent too many.
     some_lost: bool,
 }
 

@@ -1,12 +1,13 @@
-//! A network in memory, for whole clusters in one process: beside QUIC, and with what callers know of QUIC.
+//! An in-memory network, for whole clusters in one process. It replaces QUIC, and behaves like QUIC as far as callers
+//! can tell.
 //!
-//! * `fabric`: machines, and the links between them: how long they take, and whether they carry anything.
-//! * `endpoint`: who listens where, and the handshake. Certificates are verified as in TLS; nothing is encrypted.
-//! * `line`: a connection. Two tasks carry what each side sends, a third listens for silence.
-//! * `stream`: one stream of bytes, with a window, and its ends.
+//! * `fabric`: the machines and the links between them, with their delays and partitions.
+//! * `endpoint`: listeners and the handshake. Certificates are verified as in TLS, but nothing is encrypted.
+//! * `line`: a connection. Two tasks carry what each side sends, and a third detects idle timeouts.
+//! * `stream`: one byte stream with its window and its two ends.
 //!
-//! Everything goes by tokio's clock. A cut link loses nothing by itself: what was sent waits, as it would for being
-//! sent again, and arrives when the link is mended, or never, when the connection has timed out before.
+//! All timing uses tokio's clock. A cut link loses no data by itself. Sent data waits, as it would for a
+//! retransmission, and arrives when the link is restored, unless the connection has timed out by then.
 
 mod endpoint;
 mod fabric;

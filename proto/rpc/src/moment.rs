@@ -1,4 +1,6 @@
-//! Clocks: one for leases, and the one on the wall.
+//! The two clocks: a monotonic one for leases, and the wall clock.
+//!
+//! The clock for leases keeps running while the machine is suspended. In a simulation, both follow virtual time.
 
 use std::ops::Add;
 use std::time::Duration;
@@ -7,27 +9,27 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::virtual_time::{VirtualTime, machine_since_1970};
 
-/// The time since 1970, for stamps and for what is valid until a date; in a simulation the virtual one.
+/// The time since 1970, for timestamps and expiry dates. In a simulation it is the virtual time.
 pub fn since_1970() -> Duration {
     VirtualTime::since_1970().unwrap_or_else(machine_since_1970)
 }
 
-/// A moment of the clock that goes on while the machine is suspended. `Instant` stands still then, and a
-/// node that woke up would believe in a lease that everybody else has long seen end.
+/// A reading of the monotonic clock that keeps running while the machine is suspended. `Instant` stops during a
+/// suspend, so a node that woke up would trust a lease that has long expired for all other nodes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Moment(Duration);
 
 impl Moment {
     pub fn now() -> Moment {
         if let Some(elapsed) = VirtualTime::elapsed() {
-            // What has not been heard of for ever is so in the first moment of a simulation too.
+            // The offset makes a moment at boot time lie in the distant past, even at the start of a simulation.
             return Moment(Duration::from_secs(24 * 3600) + elapsed);
         }
         let time = clock_gettime(ClockId::Boottime);
         Moment(Duration::new(time.tv_sec.unsigned_abs(), u32::try_from(time.tv_nsec).unwrap_or(0)))
     }
 
-    /// So long after the machine was started.
+    /// The moment at `since` after the machine's boot.
     pub fn from_boot(since: Duration) -> Moment {
         Moment(since)
     }

@@ -1,5 +1,7 @@
-//! The way to a node of this machine. What does not leave the machine need not be encrypted, cut into datagrams and
-//! acknowledged: it goes through a Unix socket, which QUIC has told of. PROTOCOL.md, section 1.
+//! The same-host transport to a datanode. See PROTOCOL.md, section 1.
+//!
+//! Data that stays on the machine needs no encryption, datagrams or acknowledgements, so it goes through a Unix socket
+//! whose name the datanode gives over QUIC. If that fails, the stream uses QUIC.
 
 use std::net::IpAddr;
 use std::sync::OnceLock;
@@ -17,22 +19,22 @@ use crate::moment::Moment;
 use crate::route::is_own;
 use crate::stream::{RecvStream, SendStream};
 
-/// For all of it. A node that does not open its door by then is reached as others are.
+/// The deadline for the whole local connection setup. After it, the stream uses QUIC.
 pub(crate) const ENTER_DEADLINE: Duration = Duration::from_millis(500);
 
-/// How long a door that was shut is not tried again.
+/// After a failure, the Unix socket is not tried again for this long.
 const SHUT: Duration = Duration::from_secs(5);
 
-/// Whether the near way to a node is worth trying.
+/// Tracks whether the same-host transport to a node is worth trying.
 #[derive(Default, Debug)]
 pub(crate) struct Near {
-    /// Whether the peer's address is one of this machine.
+    /// Whether the peer's address belongs to this machine.
     is_own: OnceLock<bool>,
     shut_until: Mutex<Option<Moment>>,
 }
 
 impl Near {
-    /// `peer`: the address of the connection.
+    /// `peer` is the remote address of the connection.
     pub fn is_local(&self, peer: IpAddr) -> bool {
         *self.is_own.get_or_init(|| is_own(peer))
     }
@@ -73,7 +75,7 @@ impl Connection {
         Ok(stream)
     }
 
-    /// A connection within this machine to a datanode that runs on it.
+    /// Connects to the Unix socket of a datanode on this machine.
     pub async fn enter(&self, wants: LocalUse) -> Result<LocalStream, RpcError> {
         let (mut send, mut recv) = self.open().await?;
         send.send(&DataRequest::Local).await?;

@@ -1,12 +1,13 @@
-//! What carries connections.
+//! The choice between the real network and an in-memory one.
 
 use crate::memory::Host;
 
-/// What an endpoint stands on. Whoever starts a node or a client may say; without a word it is the real network.
+/// The network that an endpoint uses. The caller that starts a node or a client can choose it, and the default is the
+/// real one.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub enum Network {
     #[default]
     Udp,
-    /// A machine of a network in memory, see `Fabric`.
+    /// A machine on an in-memory network. See `Fabric`.
     Memory(Host),
 }

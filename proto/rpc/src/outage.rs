@@ -1,4 +1,6 @@
 //! Decides when repeated failures are worth a log line.
+//!
+//! One outage produces at most two: one when it begins, and a warning if it outlasts a normal restart.
 
 use std::time::Duration;
 

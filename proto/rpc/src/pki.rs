@@ -1,4 +1,6 @@
 //! The cluster's own certificate authority: one key that signs the certificates of every node and client.
+//!
+//! A certificate names its holder's role and ID. Private keys are written so that only their owner can read them.
 
 pub mod joining;
 pub mod rotation;
@@ -55,7 +57,7 @@ pub struct Authority {
     cluster: ClusterId,
     cert_pem: String,
     issuer: Issuer<'static, KeyPair>,
-    /// Of the certificates that it signs; `None` for no end.
+    /// The lifetime of the certificates that it signs, or `None` if they never expire.
     lifetime: Option<Duration>,
 }
 
@@ -65,11 +67,11 @@ pub struct Issued {
     pub key_pem: String,
 }
 
-/// What a certificate says.
+/// The contents of a certificate.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Described {
     pub identity: PeerIdentity,
-    /// `None` if it never does.
+    /// `None` if it never expires.
     pub expires: Option<Timestamp>,
 }
 
@@ -122,7 +124,7 @@ impl Authority {
         Authority { lifetime, ..self }
     }
 
-    /// Writes `ca.pem`, `ca.key` (readable by the owner only), `cluster` and `lifetime` into an existing folder.
+    /// Writes `ca.pem`, `ca.key` (readable by the owner only), `cluster` and `lifetime` into an existing directory.
     pub fn save(&self, dir: &Path) -> Result<(), PkiError> {
         write_private(&dir.join(KEY), &self.issuer.key().serialize_pem())?;
         write_private(&dir.join(CERT), &self.cert_pem)?;
@@ -144,7 +146,7 @@ impl Authority {
         &self.cert_pem
     }
 
-    /// A new key and a certificate that says who holds it.
+    /// Generates a key, and a certificate that names its holder.
     pub fn issue(&self, role: Role, id: NodeId) -> Result<Issued, PkiError> {
         let key = generate_key()?;
         Ok(Issued {

@@ -1,3 +1,8 @@
+//! A pool of connections to other nodes, which are opened on demand and shared.
+//!
+//! The pool keeps one main connection for each target. It closes its connections to a revoked node, and opens no new
+//! ones.
+
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -18,7 +23,7 @@ use crate::extras::Extras;
 #[derive(Clone)]
 pub struct Pool {
     endpoint: Endpoint,
-    /// Bounded by the number of nodes there are; closed connections are replaced in place.
+    /// The number of nodes bounds this map. A closed connection is replaced in its slot.
     slots: Arc<Mutex<HashMap<Target, Arc<Slot>>>>,
     revoked: watch::Sender<Revoked>,
     /// Shared by the [`Extras`] of all targets.
@@ -96,12 +101,13 @@ impl Pool {
         &self.endpoint
     }
 
-    /// The connection to `target`, dialled if there is none that lives.
+    /// The connection to `target`. It connects if there is no open one.
     pub async fn get(&self, target: &Target) -> Result<Connection, RpcError> {
         let slot = self.slots.lock().entry(*target).or_default().clone();
         match slot.usable(&self.endpoint) {
             Some(connection) => Ok(connection),
-            // In a box, as it is seldom needed and large: every request's future has this one in it.
+            // This future is large and rarely needed, so it is boxed. Otherwise it would enlarge every request's
+            // future.
             None => Box::pin(self.dial(&slot, target)).await,
         }
     }
@@ -131,7 +137,7 @@ impl Pool {
         }
     }
 
-    /// Drops the connection to a target that does not answer: the next `get` dials anew.
+    /// Drops the connection to a target that does not answer, so that the next `get` reconnects.
     pub fn forget(&self, target: &Target) {
         let slot = self.slots.lock().remove(target);
         if let Some(slot) = slot {

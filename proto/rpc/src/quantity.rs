@@ -1,4 +1,6 @@
-//! Sizes and durations as people type them, on the command line and in configuration files.
+//! Parses sizes and durations as people type them, on the command line and in configuration files.
+//!
+//! Every size unit is a power of 1024.
 
 use std::time::Duration;
 

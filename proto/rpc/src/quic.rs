@@ -1,4 +1,7 @@
-//! Endpoints of the real network: UDP sockets that speak QUIC.
+//! The endpoints of the real network: UDP sockets that speak QUIC.
+//!
+//! An endpoint can listen on several sockets that share one port, and opens further sockets for outgoing connections on
+//! first use.
 
 use std::collections::HashMap;
 use std::future::poll_fn;
@@ -24,12 +27,13 @@ use crate::udp::Surroundings;
 use crate::udp::fragment::PACKET_MAX;
 use crate::udp::shared_port::{SharedPort, SocketIds};
 
-/// Bytes buffered for handshakes that wait to be accepted: strangers get no more.
+/// The bytes buffered for handshakes that wait to be accepted. This bounds the memory that unauthenticated peers can
+/// use.
 const INCOMING_BYTES_MAX: u64 = 16 << 20;
 
-/// How long peers are waited for at the end. The word is sent at once; what comes later only answers those who have not
-/// heard it, and whoever has only dialled need not: its peers notice by silence. A command would take longer for its
-/// goodbye than for all it has to say.
+/// How long a closing endpoint waits for its peers. The close is sent at once, and the wait only answers peers that
+/// missed it. An endpoint that has only made outgoing connections barely waits, because its peers notice the silence. A
+/// short command would otherwise take longer to close than to do its work.
 const FAREWELL: Duration = Duration::from_secs(1);
 const FAREWELL_OF_DIALLERS: Duration = Duration::from_millis(10);
 
@@ -41,7 +45,7 @@ pub(crate) struct Endpoint {
     /// The number of sockets from which it dials the peers of one address family.
     sockets: usize,
     farewell: Duration,
-    /// For who accepts: what all attempts have in common, and the planes.
+    /// For an endpoint that accepts connections: the configuration that all attempts share, and the planes.
     server: Option<Arc<(quinn::ServerConfig, Vec<Plane>)>>,
     clients: Arc<[(Plane, Arc<QuicClientConfig>)]>,
 }
@@ -162,8 +166,8 @@ impl Endpoint {
         .await
     }
 
-    /// Finishes the handshake of an accepted attempt. What the certificate and the protocol name is `None` if it is
-    /// nothing of ours.
+    /// Finishes the handshake of an accepted attempt. The identity or the plane is `None` if the certificate or the
+    /// protocol name is not one of dfs.
     pub async fn establish(
         &self,
         incoming: quinn::Incoming,
@@ -198,7 +202,7 @@ impl Endpoint {
                 endpoint.wait_idle().await;
             }
         };
-        // A peer that is gone does not answer; there is nothing to do about that.
+        // A peer that is gone never answers, so the timeout is not an error.
         let _ = tokio::time::timeout(self.farewell, idle).await;
     }
 }
@@ -222,14 +226,14 @@ fn open(
 ) -> Result<Vec<quinn::Endpoint>, RpcError> {
     let failed = |e: std::io::Error| RpcError::Io { what: format!("cannot use UDP {addr}"), reason: e.to_string() };
     let udp = bind_several(addr, sockets)?;
-    // A restarted node resets its old connections at once if it still recognises their ids and can sign the reset, so
+    // A restarted node resets its old connections at once if it still recognises their IDs and can sign the reset, so
     // both keys outlive the process. They differ by address, or one endpoint of a node would give out the reset tokens
     // of another (RFC 9000, section 21.11).
     let bound = udp[0].local_addr().map_err(failed)?;
     let key = |purpose: &str| *blake3::keyed_hash(secret, format!("{purpose} {bound}").as_bytes()).as_bytes();
     let mut config = EndpointConfig::new(Arc::new(ring::hmac::Key::new(ring::hmac::HMAC_SHA256, &key("reset"))));
     let id_key: u64 = key("connection id")[..8].iter().fold(0, |key, byte| (key << 8) | u64::from(*byte));
-    // The bit that peers could else set at random tells packets from fragments.
+    // The QUIC bit distinguishes packets from fragments, so peers must not randomize it.
     config.grease_quic_bit(false);
     config.max_udp_payload_size(PACKET_MAX).map_err(|e| RpcError::Tls(e.to_string()))?;
     let (links, mut endpoints) = (SharedPort::links(id_key, sockets), Vec::new());

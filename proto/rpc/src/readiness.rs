@@ -1,11 +1,12 @@
-//! Waiting for one direction of a socket. The kernel tells whoever is registered for writing of each datagram that has
-//! left, and of each read of a peer on the same machine: where messages are short, a thread would be woken twice as often
-//! as there is something to read. So sockets are registered for reading, and for writing only as long as somebody waits
-//! for that.
+//! Waits for one direction of a socket at a time.
 //!
-//! tokio registers sockets for both, and the ends of pipes for one. The kernel is asked about all of them in the same way,
-//! so that a socket can be waited for as if it were a pipe. tokio promises that for pipes alone (`from_owned_fd_unchecked`)
-//! and has no other way without `unsafe`: whether it still works with a new version, the tests here say.
+//! If a socket is registered for writing, the kernel signals every datagram that has left, and every read by a peer on
+//! the same machine. With short messages, a thread would wake twice as often as there is something to read. Sockets are
+//! therefore registered for reading, and for writing only while a task waits to write.
+//!
+//! tokio registers a socket for both directions, but the end of a pipe for one. The kernel polls both kinds in the same
+//! way, so this module treats a socket as a pipe. tokio guarantees that only for pipes (`from_owned_fd_unchecked`), and
+//! offers no other way without `unsafe`. The tests here show whether it still works with a new version.
 
 use std::io;
 use std::os::fd::AsFd;
@@ -24,17 +25,17 @@ pub(crate) fn readable(socket: impl AsFd) -> io::Result<Readable> {
     Readable::from_owned_fd_unchecked(socket.as_fd().try_clone_to_owned()?)
 }
 
-/// One who waits for room in a socket, or does not at the moment.
+/// The state of a wait for space in a socket's send buffer.
 #[derive(Debug, Default)]
 pub(crate) enum Room {
     #[default]
     NotWaitedFor,
     Registered(pipe::Sender),
-    /// There was no descriptor to wait with.
+    /// No descriptor was free for the registration, so a timer stands in.
     Later(Pin<Box<Sleep>>),
 }
 
-/// After so long a socket is tried again of which nothing can be heard.
+/// The retry interval for a socket that could not be registered.
 const LATER: Duration = Duration::from_millis(1);
 
 impl Room {
@@ -42,7 +43,7 @@ impl Room {
         !matches!(self, Room::NotWaitedFor)
     }
 
-    /// To be asked when `socket` has taken nothing. It may take something when this is ready.
+    /// Call this after a write to `socket` would have blocked. When it is ready, the socket may accept data again.
     pub fn poll(&mut self, socket: impl AsFd, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if let Room::NotWaitedFor = self {
             let registered = socket.as_fd().try_clone_to_owned().and_then(pipe::Sender::from_owned_fd_unchecked);
@@ -90,7 +91,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_cannot_be_registered_is_tried_again_soon() {
-        // The kernel registers no regular file, as it registers nothing where no descriptor is free.
+        // Registering a regular file fails, which simulates a lack of file descriptors.
         let (file, mut room) = (tempfile::tempfile().unwrap(), Room::default());
         assert!(room.poll(&file, &mut Context::from_waker(std::task::Waker::noop())).is_pending());
         poll_fn(|context| room.poll(&file, context)).await.unwrap();

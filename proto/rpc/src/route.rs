@@ -1,24 +1,26 @@
-//! What the kernel knows of the way to an address. Nothing is sent to find it out.
+//! Queries the kernel's route to an address: whether the address is local, and the route's MTU.
+//!
+//! These queries send no packet.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 
 use rustix::net::sockopt::{ip_mtu, ipv6_mtu};
 
-/// Bytes of a datagram that every path carries on which QUIC runs at all (RFC 9000, section 14).
+/// The datagram size that every path which supports QUIC must carry (RFC 9000, section 14).
 pub(crate) const DATAGRAM_MIN: usize = 1200;
 
-/// Bytes of the headers of IP and UDP.
+/// The size of the IP and UDP headers.
 const HEADERS_V4: usize = 28;
 const HEADERS_V6: usize = 48;
 
-/// Whether an address is one of this machine: then the kernel would send to it from that very address.
+/// Whether an address belongs to this machine. In that case the kernel would use the same address as the source.
 pub(crate) fn is_own(ip: IpAddr) -> bool {
     let ip = ip.to_canonical();
     ip.is_loopback() || aimed_at(ip).and_then(|socket| socket.local_addr()).is_ok_and(|source| source.ip() == ip)
 }
 
-/// Bytes that a datagram to `ip` may have, at least [`DATAGRAM_MIN`]. A link further on may carry fewer.
+/// The largest datagram for the route to `ip`, at least [`DATAGRAM_MIN`]. A later link of the path may carry less.
 pub(crate) fn datagram_max(ip: IpAddr) -> usize {
     let ip = ip.to_canonical();
     let headers = if ip.is_ipv4() { HEADERS_V4 } else { HEADERS_V6 };

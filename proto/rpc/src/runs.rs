@@ -18,34 +18,35 @@ const HEADER: usize = 4;
 
 const END: [u8; HEADER] = [0; HEADER];
 
-/// Pieces of one system call; the kernel takes 1024.
+/// The slices in one system call. The kernel accepts up to 1024.
 const PIECES_MAX: usize = 512;
 
-/// Read at once where nobody has said how much is wanted: messages, and the headers between bulk bytes.
+/// The read size when the wanted length is unknown, as for messages and for the headers between bulk data.
 const READ_AHEAD: usize = 4 << 10;
 
-/// Read at once where frame follows frame: a call for each header and one for each frame cost more than copying them.
+/// The read size for consecutive frames. One system call for each header and each frame would cost more than copying
+/// them.
 const FRAMES_AHEAD: usize = 256 << 10;
 
-/// For the end of a stream whose reader takes nothing.
+/// The deadline for sending the end of a stream whose reader accepts no data.
 const END_DEADLINE: Duration = Duration::from_secs(30);
 
-/// How often it is looked whether the peer still reads: the kernel does not tell.
+/// How often the writer checks whether the peer still reads, because the kernel sends no notification.
 const LOOK_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) struct SendStream {
-    /// `None` once it is finished or given up.
+    /// `None` once the stream is finished or reset.
     half: Option<unix::WriteHalf>,
-    /// A run was begun, and given up before its end: nothing can follow it.
+    /// A write was cancelled in the middle of a run, so nothing can follow it.
     broken: bool,
     beside: Option<Connection>,
 }
 
 pub(crate) struct RecvStream {
     half: unix::ReadHalf,
-    /// Received, of this run and behind it.
+    /// Received bytes that have not been consumed. They can reach beyond the current run.
     ahead: BytesMut,
-    /// What this run still has.
+    /// The remaining length of the current run.
     run: usize,
     ended: bool,
     beside: Option<Connection>,
@@ -60,7 +61,7 @@ pub(crate) fn halves(
     (send, RecvStream { half: read, ahead: BytesMut::new(), run: 0, ended: false, beside })
 }
 
-/// Does what may have to wait for the peer, unless the connection beside the stream ends meanwhile.
+/// Runs I/O that may wait for the peer, and fails if the stream's associated connection ends first.
 async fn beside<T>(connection: &Option<Connection>, work: impl Future<Output = io::Result<T>>) -> Result<T, RpcError> {
     let Some(connection) = connection else { return work.await.map_err(lost) };
     tokio::select! {
@@ -75,7 +76,7 @@ impl SendStream {
         self.write_all(&mut [bytes]).await
     }
 
-    /// Sends several pieces in order, without a copy. A call that is given up breaks the stream.
+    /// Sends several pieces in order, without a copy. Cancelling the call breaks the stream.
     pub async fn write_all(&mut self, pieces: &mut [Bytes]) -> Result<(), RpcError> {
         let Some(half) = self.half.as_mut().filter(|_| !self.broken) else {
             return Err(RpcError::Closed("the stream was aborted".into()));
@@ -104,7 +105,7 @@ impl SendStream {
     }
 
     pub fn finish(&mut self) {
-        // What was broken off must not look like something that has ended, and with the connection everything has.
+        // A broken stream must not look finished. If the connection has closed, the stream counts as broken too.
         let broken = self.broken || self.beside.as_ref().is_some_and(Connection::is_closed);
         let Some(mut half) = self.half.take().filter(|_| !broken) else { return self.reset() };
         let written = half.try_write(&END).unwrap_or(0);
@@ -125,7 +126,7 @@ impl SendStream {
         }
     }
 
-    /// The peer sees that the stream broke off.
+    /// Aborts the stream, so that the peer sees an error.
     pub fn reset(&mut self) {
         self.half = None;
     }
@@ -138,7 +139,7 @@ impl Drop for SendStream {
 }
 
 impl RecvStream {
-    /// Whatever has arrived next, at most `max` bytes; `None` at the end.
+    /// The next received bytes, at most `max`, or `None` at the end.
     pub async fn read(&mut self, max: usize) -> Result<Option<Bytes>, RpcError> {
         if !self.next_run().await? {
             return Ok(None);
@@ -151,7 +152,7 @@ impl RecvStream {
         Ok(Some(self.ahead.split_to(len).freeze()))
     }
 
-    /// Puts what has arrived next at the start of `buf`; 0 at the end.
+    /// Copies the next received bytes to the start of `buf`, and returns their number, or 0 at the end.
     pub async fn read_slice(&mut self, buf: &mut [u8]) -> Result<usize, RpcError> {
         if !self.next_run().await? {
             return Ok(0);
@@ -165,7 +166,7 @@ impl RecvStream {
         Ok(len)
     }
 
-    /// Appends what has arrived next to `target`, at most `max` bytes; 0 at the end.
+    /// Appends at most `max` received bytes to `target`, and returns their number, or 0 at the end.
     pub async fn read_into(&mut self, target: &mut BytesMut, max: usize) -> Result<usize, RpcError> {
         if !self.next_run().await? {
             return Ok(0);
@@ -186,10 +187,10 @@ impl RecvStream {
         Ok(len)
     }
 
-    /// The next `len` bytes in one piece of memory, which they share with what arrives beside them: not to be kept for
-    /// long. `None`, and nothing is taken, if they do not lie within one run, or are more than arrive at once.
+    /// The next `len` bytes as one slice. It shares its allocation with neighbouring data, so do not keep it for long.
+    /// Returns `None` and consumes nothing if the bytes span several runs or exceed `FRAMES_AHEAD`.
     pub async fn read_shared(&mut self, len: usize) -> Result<Option<Bytes>, RpcError> {
-        // The next run may be long in coming.
+        // An empty read must not wait for the next run.
         if len == 0 {
             return Ok(Some(Bytes::new()));
         }
@@ -197,14 +198,14 @@ impl RecvStream {
             return Ok(None);
         }
         while self.ahead.len() < len {
-            // What has come of them is not to be taken for something that follows.
+            // After an error, the partial bytes must not be mistaken for later data.
             self.receive_frames(len - self.ahead.len()).await.inspect_err(|_| self.ahead.clear())?;
         }
         self.run -= len;
         Ok(Some(self.ahead.split_to(len).freeze()))
     }
 
-    /// Goes on to the next run if this one is over; `false` at the end of the stream.
+    /// Advances to the next run if the current one is exhausted. Returns `false` at the end of the stream.
     async fn next_run(&mut self) -> Result<bool, RpcError> {
         while self.run == 0 && !self.ended {
             match self.ahead.first_chunk::<HEADER>() {
@@ -219,14 +220,14 @@ impl RecvStream {
         Ok(!self.ended)
     }
 
-    /// Takes in what has arrived, where `missing` bytes are wanted. Frames that come one by one lie in the same memory
-    /// until it is full: each would keep a piece of its own, however short it is.
+    /// Receives more bytes, of which `missing` are needed. Frames that arrive one at a time share an allocation until
+    /// it is full. Otherwise each would keep a whole allocation alive, however short it is.
     async fn receive_frames(&mut self, missing: usize) -> Result<(), RpcError> {
         let room = self.ahead.capacity() - self.ahead.len();
         self.receive(if room < missing { FRAMES_AHEAD } else { room }).await
     }
 
-    /// Takes in what has arrived, at most `max` bytes.
+    /// Receives at most `max` bytes.
     async fn receive(&mut self, max: usize) -> Result<(), RpcError> {
         self.ahead.reserve(max);
         let mut room = (&mut self.ahead).limit(max);
@@ -236,7 +237,7 @@ impl RecvStream {
         }
     }
 
-    /// Tells the peer that nothing more is wanted.
+    /// Tells the peer to stop sending.
     pub fn stop(&mut self) {
         // Fails only if the peer is gone.
         _ = shutdown(&self.half, Shutdown::Read);
@@ -287,7 +288,7 @@ mod tests {
         (0..len).map(|i| (i * i / 7 + i) as u8).collect()
     }
 
-    /// Waits so long for what must not happen.
+    /// How long a test waits for something that must not happen.
     const MOMENT: Duration = Duration::from_millis(50);
 
     #[tokio::test]

@@ -1,4 +1,6 @@
-//! The accepting side: a task per connection, a task per stream, both bounded, and an orderly end.
+//! The accepting side of an endpoint, with one task for each connection and one for each stream.
+//!
+//! The numbers of handshakes, connections and streams are bounded. At shutdown, running streams get time to finish.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,19 +17,20 @@ use crate::inline::{self, Work};
 use crate::relocate::Destination;
 use crate::stream::{RecvStream, SendStream};
 
-/// Connections that are served at once, of clients and again of the cluster's nodes: a datanode that was refused because
-/// of clients would count as dead. Beyond the limit, newcomers are refused and try again.
+/// The most concurrent connections. Clients and the cluster's nodes each have this limit, because a datanode that was
+/// refused on account of clients would count as dead. Beyond the limit, new peers are refused and retry.
 const CONNECTIONS_MAX: usize = 8192;
 
-/// Handshakes under way at once. They have places of their own: strangers can begin them as fast as they can send.
+/// The most concurrent handshakes. They have their own limit, because unauthenticated peers can start them as fast as
+/// they can send.
 const HANDSHAKES_MAX: usize = 2048;
 
-/// With so many under way, whoever begins another has to show first that he hears what is sent to his address.
+/// With this many handshakes in progress, a new peer must first validate its address.
 const UNPROVEN_MAX: usize = 256;
 
 /// Answers the streams of one endpoint.
 pub trait Handler: Send + Sync + 'static {
-    /// Whether such a peer has any business here. Its connection is ended otherwise.
+    /// Whether this peer may connect at all. If not, its connection is closed.
     fn admits(&self, _peer: &PeerIdentity) -> bool {
         true
     }
@@ -38,13 +41,13 @@ pub trait Handler: Send + Sync + 'static {
         None
     }
 
-    /// Serves one stream of a connection to its end. The peer has been authenticated; what it may do has not been
+    /// Serves one stream of a connection to its end. The peer is authenticated, but its permissions have not been
     /// checked.
     fn handle(&self, connection: &Connection, send: SendStream, recv: RecvStream) -> impl Future<Output = ()> + Send;
 }
 
-/// Accepts connections until `shutdown`. What is being handled then gets `drain` to finish; the
-/// endpoint is left open for its owner to close.
+/// Accepts connections until `shutdown`. Running streams then get `drain` to finish. The endpoint stays open for its
+/// owner to close.
 pub async fn serve<H: Handler>(endpoint: Endpoint, handler: Arc<H>, shutdown: CancellationToken, drain: Duration) {
     let places = Arc::new([(); 2].map(|()| Semaphore::new(CONNECTIONS_MAX)));
     let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
@@ -52,7 +55,7 @@ pub async fn serve<H: Handler>(endpoint: Endpoint, handler: Arc<H>, shutdown: Ca
     loop {
         let incoming = tokio::select! {
             () = shutdown.cancelled() => break,
-            // Ended tasks are taken out as we go, so that the set holds only what runs.
+            // Reap finished tasks, so that the set holds only running ones.
             Some(_) = connections.join_next(), if !connections.is_empty() => continue,
             incoming = endpoint.accept() => match incoming {
                 Some(incoming) => incoming,
@@ -87,7 +90,7 @@ pub async fn serve<H: Handler>(endpoint: Endpoint, handler: Arc<H>, shutdown: Ca
                     let runtime = handler.runtime_for(&connection.peer());
                     let served = serve_connection(connection, handler, shutdown, drain).instrument(span);
                     let Some(runtime) = runtime else { return served.await };
-                    // A set, so that the task ends with this one.
+                    // The set aborts the task when this one ends.
                     let mut task = JoinSet::new();
                     task.spawn_on(served, &runtime);
                     destination.set(runtime);
@@ -125,12 +128,12 @@ async fn serve_connection<H: Handler>(
                     break;
                 }
                 Ok((send, recv)) => {
-                    // Ended ones are taken out here and not as they end: to be woken for each would be in the way of
-                    // its answer, which another task is about to send.
+                    // Finished tasks are reaped here, and not as they end. Waking up for each would delay its reply,
+                    // which another task is about to send.
                     while streams.try_join_next().is_some() {}
                     let (connection, handler) = (connection.clone(), handler.clone());
                     let handled = async move { handler.handle(&connection, send, recv).await }.in_current_span();
-                    // In a box, as it is large and tokio copies what it spawns several times.
+                    // The future is large and tokio copies it several times when spawning, so it is boxed.
                     let handled: Work = Box::pin(handled);
                     streams.spawn(if is_inline { inline::task(handled) } else { handled });
                 }

@@ -1,4 +1,7 @@
-//! One stream: messages framed by a length, and raw bytes that never pass through the codec.
+//! The two halves of a stream, over QUIC, a Unix socket or the in-memory network.
+//!
+//! A stream carries length-prefixed messages, and raw bytes that bypass the codec. A receiver checks a message's length
+//! against a limit before it reads the body.
 
 mod delivery;
 
@@ -22,7 +25,7 @@ use crate::{memory, runs};
 /// Set in the length of a request that has a request ID. The ID's eight bytes follow the length and do not count in it.
 const HAS_ID: u32 = 1 << 31;
 
-/// A message as it goes over a stream: its length in four little-endian bytes, then the codec's bytes.
+/// Encodes a message for a stream: its length in four little-endian bytes, and then the codec's bytes.
 pub fn framed<T: Serialize>(value: &T) -> Result<Bytes, RpcError> {
     framed_with(value, None)
 }
@@ -44,7 +47,7 @@ pub(crate) fn counted_in(users: &Arc<()>, mut send: SendStream, mut recv: RecvSt
     (send, recv)
 }
 
-/// The sending half. Dropped without `finish`, it ends the stream in order all the same.
+/// The sending half. Dropping it without `finish` also ends the stream gracefully.
 pub struct SendStream {
     inner: Sending,
     release: Release,
@@ -67,7 +70,7 @@ impl SendStream {
         SendStream { inner: Sending::Socket(inner), release: Release::Current, _user: None }
     }
 
-    /// Whether it does not leave this machine.
+    /// Whether the stream uses the same-host transport.
     pub fn is_near(&self) -> bool {
         matches!(self.inner, Sending::Socket(_))
     }
@@ -123,7 +126,7 @@ impl SendStream {
         }
     }
 
-    /// Nothing more will be sent.
+    /// Ends the stream gracefully.
     pub fn finish(&mut self) {
         match &mut self.inner {
             // Fails only if the stream is finished or reset already.
@@ -136,14 +139,14 @@ impl SendStream {
     /// Returns when the peer does not want to read any more, or is gone.
     pub async fn abandoned(&mut self) {
         match &mut self.inner {
-            // However it ended, nobody reads.
+            // Whatever the result, the peer no longer reads.
             Sending::Quic(stream) => _ = stream.stopped().await,
             Sending::Socket(stream) => stream.stopped().await,
             Sending::Memory(stream) => stream.stopped().await,
         }
     }
 
-    /// Gives the stream up: what is under way is dropped, and the peer sees an error.
+    /// Aborts the stream. Data in flight is dropped, and the peer sees an error.
     pub fn reset(&mut self) {
         match &mut self.inner {
             // Fails only if the stream is reset already.
@@ -155,8 +158,9 @@ impl SendStream {
 }
 
 impl Drop for RecvStream {
-    /// Who has read the last message has not read that it was the last one. quinn would tell the peer to stop sending
-    /// what it has long sent: a packet each way that wakes threads for nothing. Mostly the end is here by now.
+    /// Consumes the end of the stream, which has usually arrived by now. A reader of the last message has not yet seen
+    /// that end, so quinn would tell the peer to stop sending. That would cost a needless packet in each direction, and
+    /// wake threads.
     fn drop(&mut self) {
         if let Receiving::Quic(stream) = &mut self.inner {
             let mut context = Context::from_waker(Waker::noop());
@@ -239,7 +243,7 @@ impl RecvStream {
             self.stop();
             return Err(RpcError::Malformed(format!("the message is {len} bytes long; the limit is {limit}")));
         }
-        // Memory grows with what arrives, not with what was announced.
+        // The buffer grows with the received bytes, and not with the announced length.
         let mut body = Vec::with_capacity(len.min(64 << 10));
         while body.len() < len {
             match self.read_chunk(len - body.len()).await? {
@@ -271,10 +275,10 @@ impl RecvStream {
         Ok(true)
     }
 
-    /// Puts whatever has arrived next at the start of `buf`; 0 at the end.
+    /// Copies the next received bytes to the start of `buf`, and returns their number, or 0 at the end.
     async fn read_slice(&mut self, buf: &mut [u8]) -> Result<usize, RpcError> {
         match &mut self.inner {
-            // All that has arrived, in one go: a chunk is what one datagram had.
+            // This takes all received bytes at once, whereas a quinn chunk holds only one datagram's data.
             Receiving::Quic(stream) => Ok(stream.read(buf).await.map_err(lost)?.unwrap_or(0)),
             Receiving::Socket(stream) => stream.read_slice(buf).await,
             Receiving::Memory(stream) => {
@@ -285,7 +289,7 @@ impl RecvStream {
         }
     }
 
-    /// Whatever has arrived next, in order, at most `max` bytes, without a copy; `None` at the end.
+    /// The next received bytes, at most `max`, without a copy. Returns `None` at the end.
     pub async fn read_chunk(&mut self, max: usize) -> Result<Option<Bytes>, RpcError> {
         match &mut self.inner {
             Receiving::Quic(stream) => Ok(stream.read_chunk(max, true).await.map_err(lost)?.map(|chunk| chunk.bytes)),
@@ -294,8 +298,8 @@ impl RecvStream {
         }
     }
 
-    /// The next `len` bytes in one piece of memory, which may be part of a larger one: for what is passed on, not for
-    /// what is kept.
+    /// The next `len` bytes as one slice, which may be part of a larger allocation. Use it for data that is passed on,
+    /// and not for data that is kept.
     pub async fn read_whole(&mut self, len: usize) -> Result<Bytes, RpcError> {
         if let Receiving::Socket(stream) = &mut self.inner
             && let Some(bytes) = stream.read_shared(len).await?
@@ -307,7 +311,7 @@ impl RecvStream {
         Ok(bytes.freeze())
     }
 
-    /// Appends the next `len` bytes to `target`. If it fails, some of them may be there.
+    /// Appends the next `len` bytes to `target`. After an error, `target` may have some of them.
     async fn read_onto(&mut self, target: &mut BytesMut, len: usize) -> Result<(), RpcError> {
         let end = target.len() + len;
         while target.len() < end {
@@ -328,7 +332,7 @@ impl RecvStream {
         Ok(())
     }
 
-    /// Tells the peer that nothing more is wanted.
+    /// Tells the peer to stop sending.
     pub fn stop(&mut self) {
         match &mut self.inner {
             // Fails only if the stream is over already.

@@ -1,4 +1,6 @@
-//! Mutual TLS 1.3 under the cluster's own authority. There is no mode without it.
+//! Mutual TLS 1.3 under the cluster's own authority.
+//!
+//! Every connection between peers uses it, and there is no mode without it. Session resumption and 0-RTT are off.
 
 mod updates;
 
@@ -20,7 +22,7 @@ use crate::certificate::{self, Own};
 use crate::error::RpcError;
 use crate::trust::Trust;
 
-/// Where a process finds its own certificate and key, and the authority it trusts. PEM files.
+/// The PEM files with a process's own certificate and key, and the authority that it trusts.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[serde(deny_unknown_fields)]
 pub struct TlsFiles {
@@ -29,7 +31,7 @@ pub struct TlsFiles {
     pub key: PathBuf,
 }
 
-/// A loaded identity: what this process proves to its peers, and whom it believes.
+/// A loaded identity: the certificate that this process presents, and the roots that it trusts.
 #[derive(Clone)]
 pub struct Tls {
     identity: PeerIdentity,
@@ -127,7 +129,7 @@ impl Tls {
         // A resumed session would keep the peer's certificate from before its renewal or expiry.
         config.send_tls13_tickets = 0;
         config.alpn_protocols = self.protocols(planes);
-        // 0-RTT could be replayed by anyone who saw it: off.
+        // 0-RTT is off, because an eavesdropper could replay it.
         config.max_early_data_size = 0;
         Ok(config)
     }
@@ -139,8 +141,8 @@ impl Tls {
         Ok(Arc::new(builder.with_no_client_auth().with_cert_resolver(self.own.clone())))
     }
 
-    /// What the one who dials finds out about the peer in a handshake: whether its certificate is of our authority and
-    /// names just `expected`.
+    /// The connecting side's check in a handshake: the peer's certificate must be from this cluster's authority, and
+    /// name exactly `expected`.
     pub(crate) fn verify_server(&self, peer: &Tls, expected: PeerIdentity) -> Result<(), String> {
         let certified = peer.own.current().certified;
         let (own, others) = certified.cert.split_first().ok_or("no certificate")?;
@@ -148,7 +150,8 @@ impl Tls {
         self.trust.verify_server_cert(own, others, &name, &[], UnixTime::now()).map(drop).map_err(|e| e.to_string())
     }
 
-    /// What the one who is dialled finds out: who the peer is, if its certificate is of our authority.
+    /// The accepting side's check in a handshake. Returns the peer's identity if its certificate is from this cluster's
+    /// authority.
     pub(crate) fn verify_client(&self, peer: &Tls) -> Result<PeerIdentity, String> {
         self.verify_chain(&peer.own.current().certified.cert)
     }
@@ -172,14 +175,14 @@ impl Tls {
     }
 }
 
-/// Reads who the holder of a certificate is. The chain has been verified by rustls before this.
+/// Reads the holder's identity from a certificate. rustls has already verified the chain.
 pub(crate) fn identity_of(cert: &CertificateDer<'static>) -> Option<PeerIdentity> {
     let cert = webpki::EndEntityCert::try_from(cert).ok()?;
     cert.valid_dns_names().find_map(PeerIdentity::parse)
 }
 
-/// One provider for both sides, whatever else a process may have installed. It offers first what costs a processor
-/// least.
+/// The crypto provider for both sides, regardless of any that the process has installed. It prefers the algorithms that
+/// cost the least processor time.
 #[expect(deprecated, reason = "ring lacks post-quantum key exchange, but dfs has only this TLS stack: see .deny.toml")]
 pub fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     let mut provider = rustls::crypto::ring::default_provider();

@@ -1,4 +1,6 @@
 //! The request ID that follows one call on a mount to the nodes that serve it, for their logs.
+//!
+//! The ID is a task-local value, and has no meaning to the protocol. A spawned task has none unless it inherits it.
 
 use std::fmt;
 use std::sync::LazyLock;

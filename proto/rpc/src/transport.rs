@@ -1,4 +1,6 @@
-//! QUIC's settings, each with the trap it avoids.
+//! The settings of QUIC and its UDP sockets: packet sizes, windows, timeouts and buffers.
+//!
+//! Each setting states the problem that it avoids. The windows bound the memory that a connection can use.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
@@ -18,55 +20,57 @@ use crate::error::RpcError;
 use crate::route;
 use crate::udp::fragment::{self, PACKET_MAX};
 
-/// Bytes of the longest packet on connections that cut none into fragments. Cost is per packet, so long is fast; ten of these
-/// are a train.
+/// The longest packet on connections without fragmentation. The cost is per packet, so long packets are faster. Ten of
+/// these fill one GSO batch.
 const WHOLE_PACKET_MAX: u16 = 6500;
 
-/// A connection whose long packets have stopped arriving goes back to 1,200 bytes. So soon it finds out what does arrive, and so
-/// often after that whether long ones do again.
+/// A connection whose long packets have stopped arriving falls back to 1,200 bytes. These are the delay before it first
+/// probes the path's MTU again, and the interval of later probes.
 const SEARCH_SOON: Duration = Duration::from_millis(100);
 const SEARCH_EVERY: Duration = Duration::from_secs(30);
 
-/// Bytes a peer may have under way on one stream and on one connection. Enough for a 10 Gbit/s link at
-/// 10 ms; memory is at most this per connection.
+/// The bytes that a peer may have in flight on one stream and on one connection. This is enough for a 10 Gbit/s link at
+/// 10 ms, and bounds the memory per connection.
 pub(crate) const STREAM_WINDOW: u32 = 16 << 20;
 const CONNECTION_WINDOW: u32 = 64 << 20;
 
-/// The same for where only requests arrive: one of the longest, and some of them. Whoever sends more than he lets be
-/// answered fills no more of a namenode's memory.
+/// The same windows for endpoints that receive only requests. They hold one maximum-size request per stream, and a few
+/// per connection. A peer that sends requests without reading the replies can use no more of a namenode's memory.
 const REQUEST_WINDOW: u32 = 2 * CONTROL_FRAME_MAX as u32;
 const REQUESTS_WINDOW: u32 = 8 * CONTROL_FRAME_MAX as u32;
 
-/// A congestion window to start from: inside a cluster the first megabyte need not be probed for.
+/// The initial congestion window. Inside a cluster, the first megabyte needs no slow start.
 const INITIAL_WINDOW: u64 = 2 << 20;
 
 /// The round-trip time that a connection assumes until it has measured one. A lost handshake packet is sent again after
 /// three times as long, which is a second with QUIC's default for the internet.
 const INITIAL_RTT: Duration = Duration::from_millis(10);
 
-/// Requests under way on one connection. More would only queue behind the same disk.
+/// The concurrent requests on one connection. More would only queue for the same disk.
 pub(crate) const STREAMS_MAX: u32 = 256;
 
-/// Packets received before an acknowledgement is sent for its own sake, and how long they wait for one. What answers a
-/// request carries it otherwise: a packet for nothing but that costs both sides as much as one with a message. Fewer
-/// than half of what a sender may always have under way (`Floor`): one whose window was cut down by losses
-/// does not wait for the time to pass, even if an acknowledgement is lost.
+/// A standalone acknowledgement is sent after this many packets, or after this delay. Otherwise the reply to a request
+/// carries it, because a packet with only an acknowledgement costs both sides as much as one with a message. The count
+/// is less than half of the minimum window (`Floor`), so a sender whose window has shrunk does not wait for the delay,
+/// even if one acknowledgement is lost.
 const ACK_EVERY: u32 = 14;
 const ACK_DELAY: Duration = Duration::from_millis(5);
 
-/// The same where packets may be long: the third one is acknowledged at once, and so many may always be under way.
+/// The same count for connections with long packets. The third packet is acknowledged at once, and the minimum window
+/// holds three.
 const ACK_EVERY_OF_LONG: u32 = 2;
 
-/// Kernel buffers of a socket; the default of 208 KiB drops packets even on loopback. What arrives may be all that a stream has
-/// under way, while this process waits for a processor: dropped, it would be sent again, and taken for a crowded network.
+/// The kernel buffers of a socket. The default of 208 KiB drops packets even on loopback. A stream's whole window may
+/// arrive while this process waits for a processor. Dropped packets would be retransmitted, and mistaken for
+/// congestion.
 pub(crate) const SEND_BUFFER: usize = 4 << 20;
 pub(crate) const RECEIVE_BUFFER: usize = STREAM_WINDOW as usize;
 
-/// How long a connection may be silent: the shorter time of the two sides is valid, which is that of the one who
-/// dialled.
+/// The idle timeout of a connection. The shorter timeout of the two sides applies, which is that of the connecting
+/// side.
 pub(crate) fn client_idle(plane: Plane) -> Duration {
-    // A dead peer is noticed by silence, and whoever lives says something once a second: no disk, however busy, keeps a
-    // node from that. A dead datanode holds up a stream for as long as this, so it is short.
+    // A live peer sends a keep-alive every second, however busy its disks are, so silence means that it is dead. A dead
+    // datanode stalls a stream for this long, so the timeout is short.
     match plane {
         Plane::Raft => Duration::from_secs(4),
         Plane::Meta => Duration::from_secs(6),
@@ -104,8 +108,8 @@ fn transport(idle: Duration, planes: &[Plane], peer: IpAddr) -> TransportConfig 
     config
 }
 
-/// Bulk bytes between machines go in long packets, which are cut into fragments. Requests and Raft's messages gain little by
-/// that, and should not be lost more often than a datagram is.
+/// Bulk data between machines uses long packets, which are fragmented. Requests and Raft messages would gain little
+/// from that, and should not be lost more often than a single datagram is.
 fn size_packets(config: &mut TransportConfig, planes: &[Plane], peer: IpAddr) {
     // A dual-stack socket reports IPv4 peers as mapped IPv6 addresses.
     let peer = peer.to_canonical();
@@ -119,7 +123,7 @@ fn size_packets(config: &mut TransportConfig, planes: &[Plane], peer: IpAddr) {
         (ACK_EVERY, Floor::OF_WHOLE)
     };
     if peer.is_loopback() {
-        // The path is known to carry it: no probing, and a burst of loss does not shrink it.
+        // The path is known to carry this size, so it is not probed, and a burst of loss does not shrink it.
         config.initial_mtu(WHOLE_PACKET_MAX).min_mtu(WHOLE_PACKET_MAX).initial_rtt(Duration::from_millis(1));
     }
     let mut cubic = CubicConfig::default();
@@ -132,8 +136,8 @@ fn size_packets(config: &mut TransportConfig, planes: &[Plane], peer: IpAddr) {
         .congestion_controller_factory(Arc::new(FlooredConfig(Arc::new(cubic), floor)));
 }
 
-/// A bound UDP socket with buffers as large as the kernel allows: for others than root that is `net.core.rmem_max` and
-/// `wmem_max`, which many systems leave at 208 KiB.
+/// Binds a UDP socket with the largest buffers that the kernel allows. For users other than root, the limits are
+/// `net.core.rmem_max` and `wmem_max`, which many systems leave at 208 KiB.
 pub(crate) fn bind(addr: SocketAddr) -> Result<UdpSocket, RpcError> {
     bind_socket(addr, false).map_err(|error| cannot_bind(addr, &error))
 }

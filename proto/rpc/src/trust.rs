@@ -1,4 +1,7 @@
 //! The roots that this process trusts, which can be replaced while connections are being accepted and made.
+//!
+//! Only newer roots replace the current ones. This module also holds the cutoffs for node keys that a restore has
+//! disabled.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

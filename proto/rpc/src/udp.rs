@@ -1,6 +1,8 @@
-//! What QUIC runs on: UDP sockets, which wake nobody who does not wait (`readiness.rs`), and tokio's tasks and timers, where
-//! a connection sends when everybody else has had his turn, and then as much as it can at once. Between quinn's packets and the
-//! kernel's datagrams stand an `outbox` for each connection and an `inbox` for each socket.
+//! The runtime for quinn: UDP sockets, and tokio's tasks and timers.
+//!
+//! The sockets cause no needless wake-ups (`readiness.rs`). A busy connection sends only after the other ready tasks
+//! have run, and then sends as much as it can at once. Each connection has an `outbox` and each socket an `inbox`,
+//! which convert between quinn's packets and the kernel's datagrams.
 
 pub(crate) mod fragment;
 mod inbox;
@@ -31,17 +33,17 @@ use outbox::{Outbox, Wire};
 use shared_port::SharedPort;
 use train::Head;
 
-/// Has the connection whose task is running keep to packets that fit a datagram. quinn cannot be told so; but longer ones are
-/// dropped from now on, which to it is a path that has become narrower, and after four round trips it has adapted.
+/// Limits the connection whose task is running to packets that fit one datagram. quinn has no API for that, so longer
+/// packets are dropped until `until`. quinn sees a smaller path MTU, and adapts within four round trips.
 pub(crate) fn cut_nothing_until(until: Instant) {
     Outbox::running(|outbox| outbox.cut_nothing_until(until));
 }
 
-/// For one endpoint.
+/// The quinn runtime of one endpoint.
 #[derive(Default, Debug)]
 pub(crate) struct Surroundings {
     socket: OnceLock<Arc<Socket>>,
-    /// The first task that quinn starts takes in the endpoint's datagrams, each other one drives a connection.
+    /// The first task that quinn starts receives the endpoint's datagrams. Each later one drives a connection.
     has_endpoint: AtomicBool,
     /// A namenode's handlers can wait for its database, so its endpoints have no inline tasks.
     serves_metadata: bool,
@@ -125,7 +127,7 @@ struct Driver {
     future: Pin<Box<dyn Future<Output = ()> + Send>>,
     socket: Arc<Socket>,
     outbox: Outbox,
-    /// For what the socket has not taken.
+    /// Waits until the socket can take the outbox's remaining datagrams.
     room: Room,
 }
 
@@ -160,11 +162,11 @@ impl Future for Driver {
 struct Socket {
     inner: UdpSocket,
     state: UdpSocketState,
-    /// Says when there is something to receive.
+    /// Signals that datagrams have arrived.
     arrived: Readable,
-    /// Only the endpoint's task takes it.
+    /// Only the endpoint's task locks it.
     inbox: Mutex<Inbox>,
-    /// It has just refused to take more, and nobody has looked since.
+    /// A send has just found the buffer full, and no task has polled for space since.
     is_full: AtomicBool,
     shared_port: Option<Arc<SharedPort>>,
 }
@@ -187,12 +189,12 @@ impl Socket {
         let mut inbox = self.inbox.lock();
         while inbox.is_empty() {
             ready!(self.arrived.poll_read_ready(context))?;
-            // Whatever else is wrong with one datagram, the next may be right.
+            // An error concerns only one datagram, and the next may be valid.
             let _ =
                 inbox.fill(|rooms, meta| self.arrived.try_io(|| self.state.recv((&self.inner).into(), rooms, meta)));
         }
-        // Fragments that complete nothing count as an empty packet: quinn pauses by the number of packets, and would never in a
-        // flood of those.
+        // Fragments that complete no packet count as one empty packet. quinn yields after a number of packets, and
+        // would otherwise never yield during a flood of such fragments.
         meta[0] = RecvMeta::default();
         let taken = buffers.iter_mut().zip(meta).map_while(|(room, meta)| {
             *meta = inbox.take(room)?;
@@ -202,7 +204,7 @@ impl Socket {
         Poll::Ready(Ok(taken.count().max(1)))
     }
 
-    /// To be asked when it has taken nothing. It may take something when this is ready.
+    /// Call this after a send would have blocked. When it is ready, the socket may accept data again.
     fn poll_room(&self, room: &mut Room, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.is_full.store(false, Ordering::Relaxed);
         room.poll(&self.inner, context)
@@ -234,7 +236,7 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        // What the endpoint itself answers to strangers is short.
+        // The endpoint's own replies to unknown peers are short, and need no outbox.
         Outbox::running(|outbox| outbox.take(transmit, self)).unwrap_or_else(|| self.send(transmit))
     }
 
@@ -262,7 +264,7 @@ impl AsyncUdpSocket for Socket {
         self.state.max_gso_segments()
     }
 
-    /// quinn makes each of its buffers for so many of the longest packets.
+    /// quinn sizes each of its receive buffers for this many maximum-size packets.
     fn max_receive_segments(&self) -> usize {
         TRAIN_BYTES_MAX.div_ceil(PACKET_MAX.into())
     }
@@ -272,7 +274,7 @@ impl AsyncUdpSocket for Socket {
     }
 }
 
-/// A connection that may have to wait until it can send.
+/// Lets a connection wait until the socket can send.
 #[derive(Debug)]
 struct Sender {
     socket: Arc<Socket>,
@@ -282,7 +284,7 @@ struct Sender {
 impl UdpPoller for Sender {
     fn poll_writable(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Sender { socket, room } = &mut *self;
-        // Asked before each datagram, also where there is room.
+        // quinn calls this before each datagram, even if the socket has space.
         if !room.is_waited_for() && !socket.is_full.load(Ordering::Relaxed) {
             return Poll::Ready(Ok(()));
         }

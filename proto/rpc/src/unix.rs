@@ -1,4 +1,7 @@
-//! The halves of a Unix socket, which wake nobody who does not wait (`readiness.rs`).
+//! The read and write halves of a Unix socket.
+//!
+//! The socket is registered for writing only while a task waits to write, which avoids needless wake-ups
+//! (`readiness.rs`).
 
 use std::io::{self, ErrorKind, IoSlice, Write};
 use std::net::Shutdown;
@@ -14,7 +17,7 @@ use crate::readiness::{Readable, Room, readable};
 
 pub(crate) type ReadHalf = Readable;
 
-/// Its end is the end of what the peer reads.
+/// Dropping it ends the stream that the peer reads.
 pub(crate) struct WriteHalf {
     socket: net::UnixStream,
     room: Room,
@@ -26,12 +29,12 @@ pub(crate) fn split(socket: OwnedFd) -> io::Result<(ReadHalf, WriteHalf)> {
 }
 
 impl WriteHalf {
-    /// Writes as much as there is room for, and does not wait.
+    /// Writes as much as fits into the socket's buffer, without waiting.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
         (&self.socket).write(bytes)
     }
 
-    /// Does `work`, which writes to the socket, as soon as there is room for it.
+    /// Runs `work`, which writes to the socket, as soon as the socket has space.
     pub fn poll_with<T>(
         &mut self,
         context: &mut Context<'_>,
@@ -86,7 +89,7 @@ impl AsFd for WriteHalf {
 
 impl Drop for WriteHalf {
     fn drop(&mut self) {
-        // The other half may go on. Fails only if the peer is gone.
+        // The read half can continue. This fails only if the peer is gone.
         _ = self.socket.shutdown(Shutdown::Write);
     }
 }

@@ -1,4 +1,6 @@
-//! Time that passes only when nothing is left to do, for simulations.
+//! Virtual time for simulations, which advances only when no work is left to do.
+//!
+//! A thread follows it only after it has been installed there. All other threads use the machine's clocks.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -8,8 +10,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use parking_lot::{Condvar, Mutex};
 use tokio::time::Instant;
 
-/// A clock that follows tokio's, whose time may be paused. A simulation makes one within its runtime and has every
-/// thread of that runtime go by it; without it every clock is the machine's.
+/// A clock that follows tokio's, which can be paused. A simulation creates one inside its runtime, and installs it on
+/// every thread of that runtime. Without it, all clocks are the machine's.
 #[derive(Clone)]
 pub struct VirtualTime(Arc<Inner>);
 
@@ -18,7 +20,7 @@ struct Inner {
     since_1970: Duration,
     /// How far the wall clock is set ahead.
     offset_s: Mutex<i64>,
-    /// Pieces of work that threads of their own are doing.
+    /// The number of jobs that are running on threads outside the runtime.
     working: Mutex<usize>,
     rest: Condvar,
     costs: Mutex<HashMap<Cost, u64>>,
@@ -31,7 +33,7 @@ pub enum Cost {
     DataStreams,
     /// Chunk files that datanodes have opened for reading.
     OpenedFiles,
-    /// Rests that the background work of datanodes has taken for the sake of clients.
+    /// Pauses that the background work of datanodes has taken to yield to clients.
     Rests,
     /// Times that the leader has held back a move because its source or target was resting.
     DeferredMoves,
@@ -81,12 +83,12 @@ impl VirtualTime {
         }))
     }
 
-    /// From here on this thread goes by it.
+    /// Makes the current thread follow this clock.
     pub fn install(&self) {
         CLOCK.set(Some(self.clone()));
     }
 
-    /// The time since it was started, as this thread sees it; `None` if the thread goes by the machine.
+    /// The time since the start of this thread's virtual clock, or `None` if the thread uses the machine's clocks.
     pub(crate) fn elapsed() -> Option<Duration> {
         CLOCK.with_borrow(|clock| clock.as_ref().map(|clock| clock.0.start.elapsed()))
     }
@@ -113,8 +115,8 @@ pub(crate) fn machine_since_1970() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// Work that is handed to a thread which the runtime does not know of. tokio lets paused time pass when its own threads
-/// rest; as long as this lives it does not. Costs nothing where time is not virtual.
+/// Marks work that runs on a thread outside the runtime. tokio advances paused time when its own threads are idle, and
+/// this guard prevents that while it exists. It costs nothing outside a simulation.
 pub struct OtherThread(Option<VirtualTime>);
 
 impl OtherThread {
@@ -126,7 +128,7 @@ impl OtherThread {
             *working += 1;
             if *working == 1 {
                 let inner = inner.clone();
-                // Time does not pass while a blocking task is under way.
+                // Virtual time does not advance while a blocking task runs.
                 tokio::task::spawn_blocking(move || {
                     let mut working = inner.working.lock();
                     inner.rest.wait_while(&mut working, |working| *working > 0);

@@ -29,7 +29,7 @@ fn tls(dir: &TempDir, authority: &Authority, role: Role, id: u64) -> Tls {
     Tls::load(&files).unwrap()
 }
 
-/// Doubles numbers, refuses odd ones, and says who asked.
+/// Doubles even numbers, refuses odd ones, and returns the caller's ID.
 struct Doubler;
 
 impl Handler for Doubler {
@@ -269,7 +269,7 @@ async fn a_node_that_was_killed_and_restarted_resets_its_old_connections() {
     assert!(matches!(&error, RpcError::Closed(reason) if reason.contains("reset")), "{error}");
 }
 
-/// Each holds memory and a signature's worth of time until it is given up.
+/// Each unfinished handshake costs the server a signature, and holds memory until it times out.
 #[tokio::test]
 async fn strangers_who_only_begin_handshakes_have_to_show_that_they_hear() {
     const BEGUN: usize = 400;
@@ -278,7 +278,7 @@ async fn strangers_who_only_begin_handshakes_have_to_show_that_they_hear() {
     let server = start(&tls(&dir, &authority, Role::Namenode, 1), "127.0.0.1:0");
     let client = Endpoint::client(&Network::Udp, &tls(&dir, &authority, Role::Client, 7)).unwrap();
 
-    // What dialling begins with arrives at a socket that never answers, and goes on to the server from there.
+    // The client sends its first packets to a socket that forwards them to the server and never replies.
     let stranger = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let nobody = namenode(stranger.local_addr().unwrap(), 1);
     // The handshakes must not expire while the test begins them, however slow the machine is. A paused clock stands still

@@ -1,4 +1,4 @@
-//! Administrators to namenodes: genesis, status, checks.
+//! Requests from administrators to namenodes: forming the cluster, status, checks and settings.
 
 use std::net::SocketAddr;
 
@@ -26,36 +26,36 @@ use crate::tags::tagged;
 #[tagged(retired(1, 3))]
 #[derive(Clone, Debug)]
 pub enum AdminRequest {
-    /// Once in a cluster's life, to one namenode: forms the group and writes the cluster id, the root
-    /// directory and the first capability key into the log. Refused by a node that has any state.
+    /// Sent once in a cluster's life, to one namenode. It forms the group, and writes the cluster ID, the root
+    /// directory and the first capability key into the log. A namenode that has any state refuses it.
     Initialize { cluster: ClusterId, members: Vec<Member>, default_replication: u8, min_copies: u8 } = 0,
     /// Recomputes everything from the rows and compares it with the live counters. Answer: `Fsck`.
     Fsck {
-        /// Only what lies below this directory or file; the whole cluster if it is the root.
+        /// Limits the check to this directory tree or file. The root stands for the whole cluster.
         root: InodeId,
     } = 2,
-    /// Writes the state down and purges the log behind it. Answer: `Done`.
+    /// Takes a Raft snapshot of the state, and purges the log up to it. Answer: `Done`.
     PurgeLog = 4,
-    /// Gives a datanode another duty, or only says what that would mean. Answer: `DutyPlan`.
+    /// Changes a datanode's admin state, or with `dry_run` only reports the effect. Answer: `DutyPlan`.
     ChangeDuty { node: NodeId, change: DutyChange, dry_run: bool } = 5,
-    /// Has these datanodes (none: all that are live) verify every replica again. Answer: `Done`.
+    /// Makes these datanodes verify every replica again. An empty list means all live datanodes. Answer: `Done`.
     Scrub { nodes: Vec<NodeId> } = 6,
-    /// About the group of namenodes itself. Answer: `Group`.
+    /// Shows or changes the membership of the namenode group. Answer: `Group`.
     Group(GroupRequest) = 7,
-    /// Whether and from when on chunks are moved from full datanodes to empty ones. Answer: `Done`.
+    /// Turns balancing on or off, and sets its threshold. Answer: `Done`.
     SetBalance(Balance) = 8,
-    /// Whether and for how long what is removed is kept. Answer: `Done`.
+    /// Sets whether and for how long the trash keeps removed files. Answer: `Done`.
     SetTrash(Trash) = 9,
-    /// Takes a snapshot of the whole tree, when all clients have stored what they did before. A request that comes again is
-    /// known by its `mark`, a number that was drawn for it. Answer: `SnapshotTaken`.
+    /// Takes a snapshot of the whole tree, after all clients have stored their pending changes. `mark` is a random
+    /// number that identifies a repeated request. Answer: `SnapshotTaken`.
     TakeSnapshot { name: Name, mark: u64 } = 10,
     /// Answer: `Done`.
     RemoveSnapshot { name: Name } = 11,
     /// Answer: `Snapshots`.
     Snapshots = 12,
-    /// How much room the namenode that is asked has for its log and state. Answer: `Disk`.
+    /// The free space that the receiving namenode has for its log and state. Answer: `Disk`.
     Disk = 13,
-    /// Who has a session. Answer: `Clients`.
+    /// Lists the sessions. Answer: `Clients`.
     Clients = 14,
     /// Revokes the certificate with this ID, unless it belongs to a member of the namenode group. Answer: `Done`.
     Revoke { client: NodeId } = 15,
@@ -100,8 +100,8 @@ pub enum AdminReply {
     Disk(NamenodeDisk) = 6,
     /// The oldest sessions, at most `limits::CLIENTS_MAX`.
     Clients(Vec<ClientStatus>) = 7,
-    /// So many clients had not said in time that they have stored everything, and so many files were synced all the time and
-    /// could not be committed: of what was done last something may be missing.
+    /// `late` counts the clients that did not confirm their flush in time, and the files that were synced continuously
+    /// and could not be committed. The snapshot may lack their latest changes.
     SnapshotTaken {
         late: u32,
     } = 8,
@@ -130,12 +130,12 @@ pub enum AdminReply {
     Losses(Vec<LostChanges>) = 22,
 }
 
-/// The snapshots that there are.
+/// The list of snapshots.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct Snapshots {
     /// In the order in which they were taken.
     pub list: Vec<SnapshotInfo>,
-    /// Bytes that no file has any more, at most: what was changed within a large piece of a file counts as that piece.
+    /// An upper bound on the bytes that only snapshots keep. A change inside a large extent counts as the whole extent.
     pub kept_bytes: u64,
 }
 
@@ -149,50 +149,50 @@ pub struct SnapshotInfo {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ClientStatus {
     pub session: SessionId,
-    /// Number of its certificate.
+    /// The ID in its certificate.
     pub client: NodeId,
-    /// What it says of itself: machine, process, mount point.
+    /// The client's own description: machine, process and mount point.
     pub description: String,
     pub opened: Timestamp,
-    /// How long the leader has not heard from it, in milliseconds; since it leads at most.
+    /// The milliseconds since the leader last heard from the client, or since it became the leader if that is later.
     pub silent_ms: u64,
 }
 
-/// The file system that has a namenode's log and state.
+/// The file system that holds a namenode's log and state.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct NamenodeDisk {
     pub node: NodeId,
-    /// The namenode's data folder.
+    /// The namenode's data directory.
     pub path: String,
     pub total_bytes: u64,
     pub free_bytes: u64,
-    /// There is so little left that the leader refuses what makes the state grow.
+    /// Space is so low that the leader refuses changes that grow the state.
     pub full: bool,
 }
 
-/// What a datanode is meant to do, as an administrator has said: a row of the state. How alive it is, is another
-/// matter.
+/// The admin state of a datanode, which an administrator sets and a row stores. It is independent of the datanode's
+/// liveness.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub enum Duty {
     #[default]
     Serving,
-    /// It may be silent until then without being repaired for; nothing new is placed on it.
+    /// Until this time, the datanode's silence triggers no repair. It gets no new replicas.
     Maintenance { until: Timestamp },
-    /// It takes nothing new, and its replicas are copied to other nodes. `chunks` and `bytes` are what it had at the
-    /// start, so that any leader can tell how far it is.
+    /// The datanode gets no new replicas, and its replicas are copied to others. `chunks` and `bytes` are its totals at
+    /// the start, so that any leader can compute the progress.
     Decommissioning { since: Timestamp, chunks: u64, bytes: u64 },
-    /// No chunk needs it: it may be stopped, removed, or recommissioned.
+    /// No chunk needs the datanode. It may be stopped, removed or recommissioned.
     Decommissioned { since: Timestamp },
-    /// It is gone for good: its replicas are written off wherever another good one remains.
+    /// The datanode is permanently gone. Each of its replicas is dropped if the chunk has another intact one.
     Removing { since: Timestamp, chunks: u64, bytes: u64 },
-    /// Its number is never used again.
+    /// The datanode's ID is never reused.
     Removed { since: Timestamp },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum DutyChange {
     Decommission,
-    /// Back to service, from whatever it was but removed.
+    /// Returns the datanode to service from any state except `Removed`.
     Recommission,
     Maintenance {
         for_ms: u64,
@@ -200,31 +200,32 @@ pub enum DutyChange {
     Remove,
 }
 
-/// What a change of duty means, by what the leader knew when it was asked.
+/// The effect of a change of admin state, according to the leader's knowledge at the time of the request.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct DutyPlan {
     pub before: Duty,
     pub after: Duty,
-    /// Replicas that count on the node, the bytes in them, and how many of them are open.
+    /// The datanode's valid replicas, their bytes, and how many of them are open.
     pub chunks: u64,
     pub bytes: u64,
     pub open: u64,
-    /// Room on the other nodes that take copies.
+    /// The free space on the other datanodes that accept replicas.
     pub room_bytes: u64,
-    /// Chunks that want more copies than there would be nodes to hold them: they would keep the node.
+    /// Chunks that want more replicas than the remaining datanodes could hold. They would keep the datanode from
+    /// leaving.
     pub stuck: u64,
-    /// Chunks of which no other live node has a good copy, and some of the files in them.
+    /// Chunks that have no intact replica on another live datanode, and some of the files that use them.
     pub lost: u64,
     pub lost_files: Vec<String>,
-    /// Chunks that would be left with a single good copy elsewhere.
+    /// Chunks that would be left with a single intact replica.
     pub one_copy: u64,
 }
 
-/// When chunks are moved from full datanodes to empty ones, as an administrator has said: a row of the state.
+/// The settings for moving chunks from full datanodes to empty ones. An administrator sets them, and a row stores them.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Balance {
     pub on: bool,
-    /// So many points of a hundred may one node's disks be fuller than another's: 1 to `BALANCE_POINTS_MAX`.
+    /// The allowed difference in disk usage between datanodes, in percentage points: 1 to `BALANCE_POINTS_MAX`.
     pub points: u8,
 }
 
@@ -234,12 +235,14 @@ impl Default for Balance {
     }
 }
 
-/// What becomes of files that are removed, as an administrator has said: a row of the state.
+/// The settings of the trash. An administrator sets them, and a row stores them.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Trash {
-    /// So many seconds they stay in `/.trash`, at most `TRASH_KEEP_MAX_S`. With 0 there is no trash, and what was in it goes.
+    /// The seconds for which removed files stay in `/.trash`, at most `TRASH_KEEP_MAX_S`. 0 turns the trash off and
+    /// empties it.
     pub keep_s: u64,
-    /// What is younger than so many seconds when it is removed goes at once: programs make and remove files all the time.
+    /// A file that is younger than this many seconds bypasses the trash, because programs constantly create and remove
+    /// temporary files.
     pub min_age_s: u64,
 }
 
@@ -249,27 +252,26 @@ impl Default for Trash {
     }
 }
 
-/// How full the datanodes are beside each other, and what is done about it.
+/// The imbalance between the datanodes, and the progress of balancing.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct BalanceStatus {
     pub wanted: Balance,
     pub moving: Vec<CopyStatus>,
-    /// Since this leader leads: replicas that moved, and their bytes.
+    /// The replicas that have moved under this leader, and their bytes.
     pub moved_chunks: u64,
     pub moved_bytes: u64,
-    /// About how many bytes have to move until no node is fuller than another by more than is wanted, whether or not
-    /// that is on.
+    /// An estimate of the bytes that must move to bring the imbalance within the threshold, even if balancing is off.
     pub left_bytes: u64,
-    /// Every chunk of the full nodes was looked at since the last move, and none can be moved as things are.
+    /// The leader has examined every chunk of the full datanodes since the last move, and none can move at present.
     pub stuck: bool,
 }
 
-/// What a node has, and must leave it if it is to be emptied.
+/// The replicas that must leave a datanode before it is empty.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct Drain {
     pub chunks: u64,
     pub bytes: u64,
-    /// Of `chunks`: open, so that a writer has to move first.
+    /// How many of `chunks` are open, so that their writers must move first.
     pub open: u64,
 }
 
@@ -287,23 +289,23 @@ pub struct Status {
     pub leader: Option<NodeId>,
     pub term: u64,
     pub namenodes: Vec<NamenodeStatus>,
-    /// Empty unless the leader answers, as all that follows.
+    /// Empty unless the leader answers, like all the following fields.
     pub datanodes: Vec<DatanodeStatus>,
     pub counts: Counts,
     pub chunks: ChunkHealth,
     pub repair: RepairStatus,
     pub compaction: CompactionStatus,
     pub balance: BalanceStatus,
-    /// `None` until somebody has said what is to become of what is removed.
+    /// `None` until an administrator has configured the trash.
     pub trash: Option<Trash>,
-    /// Room is scarce, and things leave the trash before their time.
+    /// Space is scarce, so the leader purges entries of the trash early.
     pub trash_is_short: bool,
-    /// How many snapshots there are, and how many bytes no file has any more but they: at most.
+    /// The number of snapshots, and an upper bound on the bytes that only they keep.
     pub snapshots: u32,
     pub kept_bytes: u64,
     pub default_replication: u8,
     pub min_copies: u8,
-    /// Datanodes that were removed for good; those above are the others.
+    /// The datanodes that were permanently removed. `datanodes` lists the others.
     pub removed: Vec<NodeId>,
 }
 
@@ -311,9 +313,10 @@ pub struct Status {
 pub struct NamenodeStatus {
     pub node: NodeId,
     pub addr: SocketAddr,
-    /// Whether the answering node has heard from it lately; itself always.
+    /// Whether the answering namenode has heard from it recently. This is always true for the answering namenode
+    /// itself.
     pub reachable: bool,
-    /// Last log index known to be on that node, where known.
+    /// The last log index that is known to be on that namenode, if any.
     pub matched_index: Option<u64>,
     pub last_log_index: u64,
     pub applied_index: u64,
@@ -323,11 +326,11 @@ pub struct NamenodeStatus {
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum Liveness {
     Live,
-    /// Not heard from for a few seconds: no new writes there.
+    /// Silent for a few seconds. It gets no new writes.
     Suspect,
-    /// Silent for long enough that its data is copied again.
+    /// Silent for so long that its replicas are being repaired.
     Dead,
-    /// Said that it stops; its data is copied again only after a while.
+    /// It has announced its shutdown. Repair of its replicas starts only after a grace period.
     Leaving,
 }
 
@@ -338,25 +341,27 @@ pub struct DatanodeStatus {
     pub liveness: Liveness,
     pub silent_ms: u64,
     pub volumes: Vec<VolumeStatus>,
-    /// Replicas that the namenode counts on this node, as of the last pass of the repair worker; 0 only if there are none now.
+    /// The replicas that the namenode counts on this datanode, as of the repair worker's last pass. It is 0 only if
+    /// there are none now.
     pub replicas: u64,
-    /// Whether what the node says it has is what the namenode counts, shard by shard.
+    /// Whether the datanode's digests match the namenode's in every shard.
     pub digest_agrees: bool,
-    /// Its clock minus ours, as estimated by the datanode from the answers to its heartbeats.
+    /// The datanode's clock minus the namenode's, as the datanode estimates it from the replies to its heartbeats.
     pub skew_ms: i64,
     pub duty: Duty,
-    /// What is left to be moved, while it is decommissioned or removed; counted like `replicas`, and `None` until it was.
+    /// What remains to be moved while the datanode is being decommissioned or removed. It is counted like `replicas`,
+    /// and is `None` before the first count.
     pub drain: Option<Drain>,
-    /// `None` until it was heard.
+    /// `None` until the datanode has reported.
     pub scrub: Option<ScrubStatus>,
     pub pace: Pace,
-    /// It is slow beside the others, and gets no new chunks for a while.
+    /// The datanode is slower than the others, and gets no new chunks for a while.
     pub slow: bool,
-    /// Empty if its configuration says nothing of one.
+    /// Empty if its configuration names no rack.
     pub rack: String,
 }
 
-/// The live counters, kept by every command that changes them.
+/// The live counters, which every command keeps up to date.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct Counts {
     pub files: u64,
@@ -368,41 +373,42 @@ pub struct Counts {
     pub sessions: u64,
 }
 
-/// How the chunks stand, from the last pass of the repair worker.
+/// The health of the chunks, as of the repair worker's last pass.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct ChunkHealth {
     pub total: u64,
     pub open: u64,
-    /// Sealed, as many live verified replicas as wanted.
+    /// Sealed chunks that have the wanted number of live, verified replicas.
     pub healthy: u64,
-    /// Sealed and fewer live replicas than wanted, but at least one.
+    /// Sealed chunks that have fewer live replicas than wanted, but at least one.
     pub under_replicated: u64,
-    /// Of these: exactly one live replica.
+    /// Those of them that have exactly one live replica.
     pub one_copy: u64,
     /// No live replica.
     pub missing: u64,
     /// More replicas than wanted.
     pub over_replicated: u64,
-    /// Sealed, with copies in fewer racks or on fewer machines than there are for them.
+    /// Sealed chunks whose replicas are in fewer racks or on fewer machines than they could be.
     pub crowded: u64,
-    /// Under-replicated because there are fewer live datanodes than copies wanted.
+    /// Chunks that are under-replicated because there are fewer live datanodes than wanted replicas.
     pub lacking_nodes: u64,
-    /// Chunks whose end was cut off, because no disk has it: files that need it have ranges that cannot be read. Each
-    /// is counted above as well, by the copies of what is left.
+    /// Chunks that were truncated because no disk has their end. Files that need it have unreadable ranges. Each is
+    /// also counted above, by the replicas of its remaining part.
     pub lost_ends: u64,
-    /// Bytes of sealed chunks that no file needs any more, each counted once. They give their room back when less than
-    /// half of their chunk lives, or nothing.
+    /// The dead bytes in sealed chunks, counted once and not per replica. Their space is freed when less than half of
+    /// their chunk is live.
     pub dead_bytes: u64,
     /// Milliseconds since that pass began.
     pub age_ms: u64,
 }
 
-/// How what lives in mostly dead chunks is put together in new ones.
+/// The progress of compaction, which copies the live data of mostly dead chunks into new ones.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct CompactionStatus {
-    /// Chunks that are being gathered.
+    /// The new chunks that are being built.
     pub under_way: u64,
-    /// Since this leader leads: chunks that were, and by how many bytes their sources were longer, each counted once.
+    /// The chunks built under this leader, and how many bytes shorter they are than their sources, counted once and not
+    /// per replica.
     pub done: u64,
     pub freed_bytes: u64,
 }
@@ -410,20 +416,20 @@ pub struct CompactionStatus {
 #[derive(Clone, Serialize, Deserialize, Debug, Default)]
 pub struct RepairStatus {
     pub queued: u64,
-    /// Without those that only move a replica: they are in `BalanceStatus`.
+    /// The copies in progress. Those that only move a replica are in `BalanceStatus` instead.
     pub copying: Vec<CopyStatus>,
-    /// Since this leader leads.
+    /// Counted since this namenode became the leader.
     pub copied_chunks: u64,
     pub copied_bytes: u64,
-    /// Why chunks wait: a sentence and how many chunks, most first.
+    /// Why chunks wait: each reason with its number of chunks, the most frequent first.
     pub waits: Vec<(String, u64)>,
-    /// Replicas known to be damaged or missing that still count.
+    /// Replicas that are known to be damaged or missing, but have not been dropped yet.
     pub damaged: u64,
-    /// Chunks open for sessions that have not been heard from for half a lease, or not yet by this leader: sealed soon,
-    /// and only then is it known how their replicas stand.
+    /// Open chunks whose sessions have been silent for half a lease, or have not contacted this leader yet. They will
+    /// be sealed soon, and the state of their replicas is known only then.
     pub unattended: u64,
-    /// Since this leader leads: replicas found so, and those of them that were read well again, replaced or
-    /// dropped. A bad replica can be dropped before its chunk has a new copy.
+    /// The damaged or missing replicas found under this leader, and those of them that were later verified, replaced or
+    /// dropped. A bad replica can be dropped before its chunk has a new one.
     pub damaged_found: u64,
     pub healed: u64,
 }
@@ -440,7 +446,7 @@ pub struct CopyStatus {
 pub struct FsckReport {
     pub counts: Counts,
     pub chunks: ChunkHealth,
-    /// Everything that contradicts itself, in words; empty is healthy. At most 1000.
+    /// The problems found, at most 1000. The list is empty for a healthy cluster.
     pub problems: Vec<Problem>,
     pub problems_total: u64,
 }
@@ -459,11 +465,11 @@ pub struct Problem {
 pub enum ProblemKind {
     /// Bytes cannot be read: no live replica.
     Missing,
-    /// Fewer copies than wanted.
+    /// There are fewer replicas than wanted.
     UnderReplicated,
     /// Rows contradict each other: a bug or damage.
     Inconsistent,
-    /// Bytes cannot be read, and never will be: their chunk was cut off in front of them.
+    /// Bytes are permanently unreadable, because their chunk was truncated before them.
     Lost,
 }
 
@@ -478,12 +484,12 @@ pub struct ChunkInfo {
     pub chunk: ChunkId,
     pub epoch: crate::Epoch,
     pub len: u32,
-    /// Bytes behind `len` that were committed and that no disk has.
+    /// The committed bytes after `len` that no disk has.
     pub lost: u32,
     pub live_bytes: u64,
     pub sealed: bool,
     pub target: u8,
     pub replicas: Vec<(NodeId, Liveness)>,
-    /// Of these: known to be damaged or missing.
+    /// The replicas that are known to be damaged or missing.
     pub damaged: Vec<NodeId>,
 }

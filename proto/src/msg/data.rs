@@ -1,7 +1,7 @@
-//! Bulk bytes to and from datanodes. One stream per request; only the headers below are encoded
-//! messages, a chunk's bytes follow raw, frame by frame.
+//! The data plane, which moves bulk data to and from datanodes. Each request has its own stream. Only the headers below
+//! are encoded messages. A chunk's bytes follow them raw, frame by frame.
 //!
-//! A *frame record* is `FrameHeader::to_bytes` (40 bytes) and then the frame's bytes.
+//! A *frame record* is `FrameHeader::to_bytes` (40 bytes), followed by the frame's bytes.
 
 use std::cell::Cell;
 
@@ -29,7 +29,7 @@ pub enum DataRequest {
     /// order, then the end of the stream. The reader verifies each frame's digest.
     Read {
         chunk: ChunkId,
-        /// The lowest epoch that is good enough.
+        /// The lowest acceptable epoch.
         epoch: Epoch,
         offset: u32,
         len: u32,
@@ -48,20 +48,20 @@ pub enum DataRequest {
         #[serde(deserialize_with = "enclosed_read")]
         read: Box<DataRequest>,
     } = [256, 0],
-    /// Opens a chunk for appending, creating it where `offset` is 0. Then the client sends
-    /// `AppendItem`s, and `AppendEvent`s come back. A chunk has at most one append stream in its life:
-    /// after any failure the client seals and switches.
+    /// Creates a chunk and opens it for appending. The client then sends items (`append_item`), and receives
+    /// `AppendEvent`s. A chunk has at most one append stream in its life, so after any failure the client seals it and
+    /// switches to another.
     Append {
         chunk: ChunkId,
         epoch: Epoch,
         capability: Capability,
         /// Nodes to forward every item to, nearest first; empty for fan-out and at the chain's end.
         chain: Vec<ReplicaAt>,
-        /// Of this node and those in `chain`, how many from here on sync when they are asked to. The others are late:
-        /// they sync by themselves a little later.
+        /// How many datanodes sync on request, counting this one and then those in `chain`. The others sync lazily, a
+        /// little later.
         prompt: u8,
     } = 1,
-    /// Asks for the way to the node within its own machine. Answer: `Result<LocalDoor, WireError>`.
+    /// Asks for the datanode's Unix socket and a ticket for it. Answer: `Result<LocalDoor, WireError>`.
     Local = 2,
     /// Reply: the `boot` number of the process, as in its heartbeats.
     Boot = [256, 1],
@@ -84,12 +84,13 @@ pub struct ChunkRanges {
     pub ranges: Vec<(u32, u32)>,
 }
 
-/// The way to a datanode for who is on its machine.
+/// How a peer on the datanode's machine connects to it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LocalDoor {
     /// Name of a Unix stream socket in the abstract namespace, without the leading zero byte.
     pub name: String,
-    /// Good for one connection within `limits::LOCAL_TICKET_S`. Whoever has it is who asked for it.
+    /// Valid for one connection within `limits::LOCAL_TICKET_S`. The datanode treats its bearer as the peer that
+    /// requested it.
     pub ticket: [u8; 32],
 }
 
@@ -110,11 +111,11 @@ pub struct LocalHello {
 #[tagged(retired(2))]
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LocalUse {
-    /// Chunk files instead of bytes. The hello is not answered, `LocalOpen`s follow.
+    /// The client gets chunk files instead of bytes. The hello has no reply, and `LocalOpen` messages follow it.
     Files = 0,
-    /// A stream of the data plane. Answer: `Result<(), WireError>`. From then on each direction is runs of bytes, a run
-    /// behind its length in four little-endian bytes; a run of no bytes is the end of the stream. A `DataRequest` is
-    /// first.
+    /// A stream of the data plane. Answer: `Result<(), WireError>`. After that, each direction carries runs of bytes,
+    /// each preceded by its length in four little-endian bytes. An empty run ends the stream. The first message is a
+    /// `DataRequest`.
     Stream = 1,
 }
 
@@ -136,19 +137,18 @@ pub struct LocalChunk {
     pub frames: u32,
 }
 
-/// What an administrator asks of one datanode. Paths are folders on its machine, absolute, at most
+/// An administrator's request to one datanode. Paths are absolute paths of directories on its machine, of at most
 /// `limits::PATH_MAX` bytes.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum Manage {
-    /// Take a folder into use as a volume: an empty one, one that failed and is in order again, or one that is being
-    /// emptied and may stay. Answer: `Done`.
+    /// Adds a directory as a volume. It can be empty, a failed volume that works again, or a draining volume whose
+    /// drain is to be cancelled. Answer: `Done`.
     AddVolume { path: String },
-    /// Move what is on a volume elsewhere, then take it out of use. Answer: `Done` once it has begun.
+    /// Moves a volume's replicas elsewhere, and then retires it. Answer: `Done`, once the drain has begun.
     DrainVolume { path: String },
-    /// Put an empty disk at the place of a volume that failed. Answer: `Done`.
+    /// Replaces a failed volume with an empty disk at the same path. Answer: `Done`.
     ReplaceVolume { path: String },
-    /// How these replicas stand, at most `limits::SHARD_PAGE_MAX` of them. Clients may ask this too. Answer:
-    /// `Replicas`.
+    /// The status of at most `limits::SHARD_PAGE_MAX` replicas. Clients may ask this too. Answer: `Replicas`.
     Replicas { chunks: Vec<ChunkId> },
     /// Purges the deleted replicas that wait in the volumes' trash. Answer: `TrashEmptied`.
     EmptyTrash,
@@ -165,7 +165,7 @@ pub enum Manage {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum ManageReply {
     Done,
-    /// Those that are here, in the order in which they were asked for.
+    /// The replicas that the datanode has, in the order of the request.
     Replicas(Vec<ReplicaStatus>),
     TrashEmptied {
         freed_bytes: u64,
@@ -181,14 +181,14 @@ pub struct ReplicaStatus {
     pub chunk: ChunkId,
     pub epoch: Epoch,
     pub state: ReplicaState,
-    /// Bytes, and how many of them from the start are known to be whole.
+    /// The replica's length, and the length of its prefix that is known to be intact.
     pub len: u32,
     pub whole: u32,
-    /// When every frame last matched, in seconds since 1970 by the node's clock.
+    /// The time of the last successful verification, in seconds since 1970 by the datanode's clock.
     pub verified_s: u64,
-    /// The volume's folder.
+    /// The volume's directory.
     pub volume: String,
-    /// The volume has failed: the replica counts no longer.
+    /// The volume has failed, so the replica no longer counts.
     pub lost: bool,
 }
 
@@ -201,7 +201,7 @@ pub enum ReplicaState {
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ReadReply {
-    /// Bytes of the replica whose frames are whole.
+    /// The length of the replica's intact frames.
     pub len: u32,
     pub sealed: bool,
 }
@@ -212,14 +212,14 @@ pub mod append_item {
     use crate::chunk::FrameHeader;
     use crate::limits::{ITEM_BYTES_MAX, ITEM_FRAMES_MAX};
 
-    /// Frames follow: their number in four little-endian bytes, 1 to `limits::ITEM_FRAMES_MAX`, so many headers, and then
-    /// the bytes of them all. The frames of a stream follow each other without a gap.
+    /// Frames follow: their count in four little-endian bytes (1 to `limits::ITEM_FRAMES_MAX`), that many headers, and
+    /// then the bytes of all frames. The frames of a stream are contiguous.
     pub const FRAMES: u8 = 1;
-    /// Sync everything before this to disk, then acknowledge with `synced` moved on. For a late node there is nothing
-    /// to do.
+    /// Asks the datanode to sync all earlier bytes, and then to acknowledge with the new `synced`. A datanode that
+    /// syncs lazily has nothing to do for it.
     pub const SYNC: u8 = 2;
 
-    /// An item of the kind `FRAMES`, up to the frames' bytes.
+    /// Encodes an item of the kind `FRAMES`, without the frames' bytes.
     pub fn announce(kind: u8, frames: &[FrameHeader]) -> Vec<u8> {
         let mut item = Vec::with_capacity(5 + frames.len() * FRAME_HEADER_LEN);
         item.push(kind);
@@ -228,7 +228,7 @@ pub mod append_item {
         item
     }
 
-    /// Frames that follow each other, as they go into items: into as few as the limits allow.
+    /// Splits contiguous frames into as few items as the limits allow.
     pub fn split(mut frames: &[FrameHeader]) -> impl Iterator<Item = &[FrameHeader]> {
         std::iter::from_fn(move || {
             let start = frames.first()?.offset;
@@ -238,8 +238,8 @@ pub mod append_item {
     }
 }
 
-/// What comes back on an append stream. Counts are bytes from the start of the chunk; in a chain they
-/// hold for this node and every one behind it; `synced` says nothing of late ones.
+/// A datanode's message on an append stream. Counts are bytes from the start of the chunk. In a chain they apply to
+/// this datanode and all later ones, except that `synced` ignores those that sync lazily.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum AppendEvent {
     /// The chunk is open here and all the way down the chain.
@@ -267,7 +267,7 @@ impl FrameHeader {
         bytes
     }
 
-    /// `None` if the frame is empty, too long, or leaves the chunk: checked before memory is taken.
+    /// Returns `None` if the frame is empty, is too long or exceeds the chunk. This check precedes any allocation.
     pub fn from_bytes(bytes: &[u8; FRAME_HEADER_LEN]) -> Option<FrameHeader> {
         let number = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"));
         let header =

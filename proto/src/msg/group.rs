@@ -1,6 +1,6 @@
-//! The group of namenodes itself: who they are, and how that changes while they serve.
+//! The members of a namenode group, and changes of its membership while it serves.
 //!
-//! `namenode/CONSISTENCY.md`, section 11, says why a change loses nothing.
+//! `namenode/CONSISTENCY.md`, section 11, explains why a change loses no data.
 
 use std::net::SocketAddr;
 
@@ -10,20 +10,21 @@ use crate::ids::NodeId;
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum GroupRequest {
-    /// Who the members are and where they stand. Answered by any namenode, to any role: this is how clients and
-    /// datanodes learn of members that their configuration does not name. Answer: `Members`.
+    /// Lists the members and their states. Any namenode answers it for any role, which is how clients and datanodes
+    /// learn of members that are not in their configuration. Answer: `Members`.
     Show,
-    /// A further namenode, which runs and is empty, becomes a voting member. Answer: `Changed` once it votes. Asked
-    /// again, it joins the change that runs or says that it is done. `Unavailable` while it catches up: ask again.
+    /// Adds a running, empty namenode as a voter. Answer: `Changed`, once it votes. A repeated request joins the change
+    /// in progress, or reports that it is done. While the new namenode catches up, the answer is `Unavailable`, and the
+    /// caller should retry.
     Add(NamenodeAddr),
-    /// A member stops being one, for good. Answer: `Changed`.
+    /// Permanently removes a member. Answer: `Changed`.
     Remove { node: NodeId },
     /// `new` takes the place of `old` in one step. Answer: `Changed`.
     Replace { old: NodeId, new: NamenodeAddr },
-    /// The leader has another member elected. The one that is asked for is named, so that this may be repeated: once it
-    /// leads nothing more is done. Answer: `Leads`.
+    /// Transfers the leadership to another member. The request names that member, so it is idempotent: it does nothing
+    /// once that member leads. Answer: `Leads`.
     HandOver { to: NodeId },
-    /// Has every namenode note the hash of its state at one entry of the log; `GroupStatus::checks` then has it.
+    /// Makes every namenode record the hash of its state at one log entry, which `GroupStatus::checks` then reports.
     /// Answer: `Changed`.
     CheckState,
 }
@@ -32,17 +33,17 @@ pub enum GroupRequest {
 pub enum GroupReply {
     Members(GroupStatus),
     Changed,
-    /// This one leads.
+    /// The ID of the leader.
     Leads(NodeId),
 }
 
-/// Where a namenode is reached.
+/// A namenode's ID, name and address.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct NamenodeAddr {
     pub node: NodeId,
-    /// For people; at most `limits::NODE_NAME_MAX` bytes.
+    /// A human-readable name of at most `limits::NODE_NAME_MAX` bytes.
     pub name: String,
-    /// Its meta plane.
+    /// The address of its meta plane.
     pub addr: SocketAddr,
     pub raft_addr: SocketAddr,
 }
@@ -53,11 +54,11 @@ pub struct GroupStatus {
     pub from: NodeId,
     pub leader: Option<NodeId>,
     pub term: u64,
-    /// By number. Empty before genesis.
+    /// Ordered by ID. The list is empty before the group is formed.
     pub members: Vec<GroupMember>,
-    /// A change that runs at the answering leader, or one that was cut off half way, in words.
+    /// Describes a change that is in progress at the answering leader, or that was interrupted.
     pub change: Option<String>,
-    /// Every number that a namenode of this cluster has or had. None is given to another one.
+    /// Every ID that a namenode of this cluster has or has had. None is reused.
     pub used: Vec<NodeId>,
     /// The hash of the answering node's state before each of the last entries that asked for it, oldest first.
     pub checks: Vec<StateCheck>,
@@ -77,9 +78,10 @@ pub struct GroupMember {
     pub addr: SocketAddr,
     pub raft_addr: Option<SocketAddr>,
     pub role: MemberRole,
-    /// Whether the answering node has heard from it lately; itself always.
+    /// Whether the answering namenode has heard from it recently. This is always true for the answering namenode
+    /// itself.
     pub reachable: bool,
-    /// Where a leader answers: the last log index known to be on that node's disk.
+    /// If the leader answers, the last log index that is known to be on that namenode's disk.
     pub matched_index: Option<u64>,
 }
 
@@ -88,6 +90,6 @@ pub enum MemberRole {
     Voter,
     /// Receives the log and does not count in any majority.
     Learner,
-    /// Votes until the change that is under way is done.
+    /// Votes until the change in progress has finished.
     Leaving,
 }

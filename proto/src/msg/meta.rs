@@ -1,4 +1,4 @@
-//! Clients to namenodes: sessions, mutations, queries.
+//! Requests from clients to namenodes: sessions, mutations and queries.
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -39,15 +39,15 @@ pub enum MetaRequest {
     // Sessions and mounts.
     /// Answered with `MetaReply::Session`. Only the leader answers, as with every request of a session.
     OpenSession {
-        /// For people: host, process, mount point. At most 255 bytes.
+        /// A human-readable description of at most 255 bytes: host, process and mount point.
         description: String,
     } = 0,
-    /// Keeps the session's lease; sent every third of it.
+    /// Renews the session's lease. The client sends it three times per lease period.
     Renew {
         session: SessionId,
     } = 1,
-    /// What was done until the session was asked for it under this number (`Revocation::store`) is stored. Answered with
-    /// `Done`.
+    /// The session has stored all changes from before the flush request with this number (`Revocation::store`).
+    /// Answered with `Done`.
     Stored {
         session: SessionId,
         number: u64,
@@ -81,10 +81,11 @@ pub enum MetaRequest {
     Rates(rates::RateRequest) = [256, 0, 22],
 
     // Mutations.
-    /// A change of the namespace or of a file's map, done exactly once.
+    /// A change of the namespace or of a file's extent map, which takes effect exactly once.
     Mutate {
         id: RequestId,
-        /// All requests of this session with lower numbers have been answered: forget their replies.
+        /// The client has the replies to all of this session's requests with lower numbers, so the namenodes can drop
+        /// them.
         acked_below: u64,
         caller: Caller,
         op: Op,
@@ -114,8 +115,8 @@ pub enum MetaRequest {
         caller: Caller,
         query: Query,
     } = 3,
-    /// As `Query`, and tell the session on the stream `life` when the answer is no longer true. Answered
-    /// with `MetaReply::Watched`.
+    /// As `Query`, and registers the answer for invalidation on the session's cache stream `life`. Answered with
+    /// `MetaReply::Watched`.
     WatchedQuery {
         session: SessionId,
         caller: Caller,
@@ -142,27 +143,28 @@ pub enum MetaRequest {
     } = [256, 0, 18],
 
     // Open files, locks and tokens.
-    /// The session has no handle on these inodes any more. Sent late and in batches, at most
+    /// The session has closed its last handle on these inodes. The client sends this lazily, in batches of at most
     /// `limits::OPENS_PAGE_MAX`. Answered with `Done`.
     Closed {
         session: SessionId,
         inodes: Vec<InodeId>,
     } = 10,
-    /// What the session has open, asked for with `MetaReply::Announce`, in pages of at most
-    /// `limits::OPENS_PAGE_MAX`. Answered with `Done`.
+    /// The inodes that the session has open, in pages of at most `limits::OPENS_PAGE_MAX`. The leader asks for them
+    /// with `MetaReply::Announce`. Answered with `Done`.
     Announce {
         session: SessionId,
         inodes: Vec<InodeId>,
         last: bool,
     } = 11,
-    /// Waits until `Op::Lock` with the same claim has a chance, at most `wait_ms` (and
-    /// `limits::LOCK_WAIT_MAX_MS`). Changes no state. `Done`: ask for the lock now; `WouldBlock`: not yet,
-    /// and the place in the queue is kept for a moment; `Deadlock`. With 0 the place is given up.
+    /// Waits until an `Op::Lock` with the same claim may succeed, for at most `wait_ms` and `limits::LOCK_WAIT_MAX_MS`.
+    /// It changes no replicated state. `Done` means that the client should request the lock now. `WouldBlock` means not
+    /// yet, and the leader briefly keeps the client's place in the queue. The answer can also be `Deadlock`. A
+    /// `wait_ms` of 0 gives up the place.
     AwaitLock {
         session: SessionId,
         inode: InodeId,
         claim: LockClaim,
-        /// The owner waits for nothing else meanwhile: a circle of such owners is refused.
+        /// The owner waits for nothing else meanwhile, so the leader refuses a cycle of such owners as a deadlock.
         detect_deadlock: bool,
         wait_ms: u64,
     } = 9,
@@ -310,21 +312,22 @@ pub enum MetaReply {
     Node(node::NodeReply) = 4,
     Admin(Box<admin::AdminReply>) = 5,
     Watched {
-        /// A refusal with `NotFound` may be remembered like any other answer.
+        /// The client may cache a `NotFound` error like any other answer.
         answer: Result<Answer, WireError>,
-        /// For how long from the sending of the request on everything may be believed that was learned in
-        /// this life of the stream and not revoked. 0: this answer must not be remembered.
+        /// How long after sending the request the client may use everything that it has cached under this stream,
+        /// unless it is invalidated. With 0, the client must not cache this answer.
         valid_ms: u32,
     } = 6,
-    /// As `Mutated`, of a session that watches inodes which this has changed: it hears of them only here.
+    /// As `Mutated`, if the mutation changed inodes that the session has cached. The session gets no other invalidation
+    /// for them.
     MutatedWatched {
         reply: OpReply,
         changed: Vec<InodeId>,
     } = 7,
-    /// The lease is renewed, and the session must say what it has open: this leader is new.
+    /// The lease is renewed. This leader is new, so the session must report its open files.
     Announce = 9,
-    /// As `MutatedWatched`, and what the names in the operation lead to and their directories are by now. Believed as
-    /// an answer to `WatchedQuery` with this `valid_ms` is.
+    /// As `MutatedWatched`, with the current targets and directories of the names in the operation. The client may
+    /// cache them like an answer to `WatchedQuery` with this `valid_ms`.
     MutatedTold {
         reply: OpReply,
         changed: Vec<InodeId>,
@@ -347,34 +350,35 @@ pub enum MetaReply {
     History(Box<HistoryReply>) = 16,
 }
 
-/// A name after a mutation.
+/// The state of a name after a mutation.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Told {
     pub directory: Attr,
     pub name: Name,
-    /// `None`: there is nothing of that name.
+    /// `None` if the name does not exist.
     pub leads_to: Option<Attr>,
-    /// It leads to a directory in which there is nothing.
+    /// The name refers to an empty directory.
     pub empty: bool,
 }
 
-/// Leader to client on a watch stream: forget the attributes of these inodes, and the names in those that
-/// are directories.
+/// An invalidation, from the leader to a client on its cache stream. The client must drop the cached attributes of
+/// these inodes, and the cached names in those that are directories.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Revocation {
-    /// From 1 on, one after the other; 0 if no change waits for the answer. With 0 and `inodes`, the client reports those
-    /// that it has closed before it answers.
+    /// Consecutive numbers from 1, or 0 if no change waits for the acknowledgement. With 0 and `inodes`, the client
+    /// reports those that it has closed before it answers.
     pub number: u64,
     /// At most `limits::REVOKED_MAX`.
     pub inodes: Vec<InodeId>,
-    /// Directories that are private to this session, and files with a journal of this session, that somebody else wants to
-    /// see: to be shared, with everything that was done in them. Said again until it is so. At most `limits::REVOKED_MAX`.
+    /// The recalled delegations: directories that are delegated to this session and files with a journal of this
+    /// session, which another client wants to access. The client must return them with all their pending changes. The
+    /// leader repeats the recall until then. At most `limits::REVOKED_MAX`.
     pub recalled: Vec<InodeId>,
-    /// Unless it is 0, the session is to store everything that was done so far, and to say so with `MetaRequest::Stored`.
+    /// Unless this is 0, the session must store all its pending changes, and confirm that with `MetaRequest::Stored`.
     pub store: u64,
 }
 
-/// Client to leader: everything up to this revocation is forgotten.
+/// From a client to the leader: it has processed all invalidations up to this number.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct RevocationDone {
     pub number: u64,
@@ -383,23 +387,23 @@ pub struct RevocationDone {
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct SessionGrant {
     pub session: SessionId,
-    /// The session ends when it has not been renewed for so long.
+    /// The session ends if it is not renewed for this long.
     pub lease_ms: u64,
-    /// Copies that a write must have before it is acknowledged.
+    /// The replicas that a write needs before it is acknowledged.
     pub min_copies: u8,
-    /// Copies that new files get unless they say otherwise.
+    /// The replication of new files that do not specify one.
     pub default_replication: u8,
 }
 
-/// A mutation. Permissions are checked when it is applied, with the caller that came along.
+/// A mutation. Permissions are checked when it is applied, for the caller in the request.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum Op {
-    /// Makes a file, directory, symlink or special file. Reply: `Made`.
+    /// Creates a file, directory, symlink or special file. Reply: `Made`.
     Make {
         parent: InodeId,
         name: Name,
         node: NewNode,
-        /// Permission bits, umask already taken away.
+        /// The permission bits, with the umask already applied.
         mode: u16,
         /// `false`: an existing regular file is returned instead of `Exists` (O_CREAT without O_EXCL).
         exclusive: bool,
@@ -407,19 +411,19 @@ pub enum Op {
         open: Option<(bool, bool)>,
         replication: Option<u8>,
     },
-    /// Another name for a file. Reply: `Attr`.
+    /// Creates a hard link. Reply: `Attr`.
     Link { inode: InodeId, parent: InodeId, name: Name },
-    /// Removes a name that is no directory. Reply: `Removed`.
+    /// Removes a name that does not refer to a directory. Reply: `Removed`.
     Unlink {
         parent: InodeId,
         name: Name,
-        /// Keep the inode for this session (if it is this one), without a name, until `Release`. Not needed for
-        /// what the leader knows to be open.
+        /// If the name refers to this inode, the session holds the inode without a name until `Release`. This is not
+        /// needed for a file that the leader knows to be open.
         hold: Option<InodeId>,
     },
     /// Removes an empty directory. Reply: `Done`.
     Rmdir { parent: InodeId, name: Name },
-    /// Reply: `Removed`, telling what the new name pointed to before, if anything.
+    /// Reply: `Removed`, with the inode that the new name referred to before, if any.
     Rename {
         from_parent: InodeId,
         from_name: Name,
@@ -429,22 +433,24 @@ pub enum Op {
         /// As in `Unlink`, for the inode that loses its name.
         hold: Option<InodeId>,
     },
-    /// Reply: `Attr`. A change of size through an open handle brings its write grant. If the size in the
-    /// reply is above the one asked for, only a part is cut so far and nothing else changed: ask again.
+    /// Reply: `Attr`. A change of size through an open handle includes the handle's write grant. If the size in the
+    /// reply exceeds the requested one, the truncation is incomplete and nothing else has changed, so the client must
+    /// repeat the request.
     SetAttr { inode: InodeId, set: SetAttr, grant: Option<Grant> },
-    /// The held, nameless inodes are no longer open here. Reply: `Done`.
+    /// The session no longer has these held, nameless inodes open. Reply: `Done`.
     Release { inodes: Vec<InodeId> },
     /// New chunks for this session to append to. Reply: `Chunks`.
     AllocateChunks {
         count: u8,
         replication: u8,
-        /// Nodes that have just failed this client, the last one first; used only if there are no others, and then in
-        /// the opposite order.
+        /// The datanodes that have recently failed for this client, the most recent first. The leader uses them only if
+        /// there are no others, and then in reverse order.
         avoid: Vec<NodeId>,
     },
-    /// Makes appended bytes part of files, and seals chunks. All of it or nothing. Reply: `Committed`.
+    /// Atomically makes appended bytes part of files, and seals chunks. Reply: `Committed`.
     Commit { chunks: Vec<ChunkCommit>, files: Vec<FileCommit> },
-    /// Ends the session in order: its open chunks, but for journals, are sealed, what it held is released. Reply: `Done`.
+    /// Ends the session gracefully. It seals the session's open chunks except journals, and releases everything that
+    /// the session held. Reply: `Done`.
     CloseSession,
     /// Makes the range part of the file, as fallocate(2). Reply: `Ranged`.
     Fallocate {
@@ -453,14 +459,13 @@ pub enum Op {
         grant: Grant,
         offset: u64,
         len: u64,
-        /// The range's bytes go: it reads as zeros.
+        /// Discards the range's data, so that it reads as zeros.
         zero: bool,
         /// The file does not grow to the end of the range.
         keep_size: bool,
     },
-    /// Lets `[offset, offset + len)` of a file have the bytes of another range, of this or another file,
-    /// without moving them. Ends at the end of the source, and before bytes that may not be shared.
-    /// Reply: `Ranged`.
+    /// Makes `[offset, offset + len)` of a file share the bytes of another range of this or another file, without
+    /// copying them. It stops at the end of the source, and before bytes that cannot be shared. Reply: `Ranged`.
     CloneRange {
         source: InodeId,
         /// A read grant of this session for the source.
@@ -472,15 +477,15 @@ pub enum Op {
         offset: u64,
         len: u64,
     },
-    /// Files were read: their atime moves on. Files that are gone or have changed since are passed over.
-    /// Reply: `Done`.
+    /// Updates the atime of files that were read. It skips files that have been removed or changed since. Reply:
+    /// `Done`.
     NoteReads { reads: Vec<FileRead> },
-    /// Locks a range of a file for an owner of this session, in place of what that owner has locked there.
-    /// `WouldBlock` if another owner's lock is in the way. Reply: `Done`.
+    /// Locks a range of a file for an owner in this session, replacing that owner's locks in the range. Fails with
+    /// `WouldBlock` if another owner holds a conflicting lock. Reply: `Done`.
     Lock { inode: InodeId, claim: LockClaim },
-    /// Takes an owner's locks away from a range. Nothing to unlock is no error. Reply: `Done`.
+    /// Releases an owner's locks in a range. It succeeds even if there are none. Reply: `Done`.
     Unlock { inode: InodeId, owner: LockOwner, range: LockRange },
-    /// As `Make`, with the umask apart: a default ACL of the parent takes its place. Reply: `Made`.
+    /// As `Make`, but with a separate umask, which is ignored if the parent has a default ACL. Reply: `Made`.
     MakeMasked {
         parent: InodeId,
         name: Name,
@@ -491,27 +496,27 @@ pub enum Op {
         exclusive: bool,
         open: Option<(bool, bool)>,
         replication: Option<u8>,
-        /// A new directory is private to this session: from now on the session changes it without asking, and says so
-        /// in a `Sequence`, until it shares it.
+        /// A new directory is delegated to this session. The session then changes it locally and sends the changes in a
+        /// `Sequence`, until it returns the delegation.
         private: bool,
     },
     /// Reply: `Attr`.
     SetXattr { inode: InodeId, name: XattrName, value: XattrValue, mode: XattrMode },
     /// Reply: `Attr`.
     RemoveXattr { inode: InodeId, name: XattrName },
-    /// Numbers for inodes that this session will make in a `Sequence`. Has it more than `limits::RESERVE_MAX` by then,
-    /// the older ones are no longer its own. Reply: `Reserved`.
+    /// Reserves inode numbers for this session to use in a `Sequence`. If the session then has more than
+    /// `limits::RESERVE_MAX`, it loses the older ones. Reply: `Reserved`.
     Reserve { count: u32 },
-    /// What the session has done in its private directories, in order, at most `limits::SEQUENCE_MAX` steps. All of it
-    /// or nothing. Reply: `Sequence`.
+    /// A batch of the session's changes in its delegated directories, in order, with at most `limits::SEQUENCE_MAX`
+    /// steps. It is applied atomically. Reply: `Sequence`.
     Sequence { steps: Vec<Step> },
-    /// Proves that a file was opened when this was done. Reply: `Opened`.
+    /// Opens a file at this point in the order of changes, and returns a grant as proof. Reply: `Opened`.
     Open { inode: InodeId, read: bool, write: bool },
-    /// These directories are no longer private, and these files have no journal any more. Those that are not this
-    /// session's are passed over. At most `limits::SEQUENCE_MAX`. Reply: `Done`.
+    /// Returns the delegations of these directories, and ends the journals of these files. It skips those that this
+    /// session does not hold. At most `limits::SEQUENCE_MAX`. Reply: `Done`.
     Share { inodes: Vec<InodeId> },
-    /// This chunk of the session's, which is open and empty, becomes the journal of a file: from now on the session alone
-    /// sees and changes the file, until it shares it. Refused with `Exists` while the file has another one. Reply: `Attr`.
+    /// Makes an open, empty chunk of this session the journal of a file. The session then has exclusive access to the
+    /// file until it returns the delegation. Refused with `Exists` while the file has another journal. Reply: `Attr`.
     ///
     /// With `ChunkId::NONE` the session asks for the file's delegation alone. That is refused with `NotSupported` while
     /// the cluster's delegations are off.
@@ -521,14 +526,14 @@ pub enum Op {
         grant: Grant,
         chunk: ChunkId,
     },
-    /// What is left of names that came and went in a private directory before anybody was told: so many entries were
-    /// made, and it has changed so often. As a step it uses up the numbers that were reserved up to that of the step.
-    /// Reply: `Done`.
+    /// Stands for elided changes: names that were created and removed in a delegated directory before the client sent
+    /// them. It gives the number of entries that were created, and the number of changes to the directory. As a step,
+    /// it consumes the reserved inode numbers up to that of the step. Reply: `Done`.
     Passed { directory: InodeId, entries: u32, changes: u32 },
     /// As `Commit`, and records content hashes. `hashes[i]` belongs to `files[i]`, and is ignored unless the file has the
     /// version and size that it states. At most `limits::COMMIT_SUBTREES_MAX` subtrees. Reply: `Committed`.
     CommitHashed { chunks: Vec<ChunkCommit>, files: Vec<FileCommit>, hashes: Vec<Option<FileHashes>> },
-    /// As `Lock`, and draws a fencing token. Reply: `Fenced`.
+    /// As `Lock`, and also returns a new fencing token. Reply: `Fenced`.
     LockFenced { inode: InodeId, claim: LockClaim },
     /// Creates and opens a file without a name, which the session holds. It inherits from `directory` as an entry would.
     /// Reply: `Made`.
@@ -547,9 +552,9 @@ pub enum Op {
     Lease { inode: InodeId, change: LeaseChange },
     /// Renews every write lease of the holder. Reply: `Done`.
     RenewLeases { holder: String },
-    /// Delegates an existing directory to this session, which then treats it as private. Refused with `NotSupported` while
-    /// the setting `directory-delegations` is off, and with `NotPermitted` if the directory is not available. Reply:
-    /// `Delegated` or `DelegatedWithXattrs`.
+    /// Delegates an existing directory to this session, which then changes it locally. Refused with `NotSupported`
+    /// while the setting `directory-delegations` is off, and with `NotPermitted` if the directory is not available.
+    /// Reply: `Delegated` or `DelegatedWithXattrs`.
     Delegate(Box<DelegationRequest>),
     /// Returns the delegations of these files, at most `limits::DELEGATED_MAX`. Unlike `Share`, it leaves their journals
     /// alone. Reply: `Done`.
@@ -569,13 +574,13 @@ pub enum Op {
     },
 }
 
-/// A change that a session has made in a directory of its own, and has answered to its programs already.
+/// A change that a session has made in a delegated directory, and has already acknowledged to the application.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Step {
-    /// When: the cluster's time as the session knows it.
+    /// The time of the change, by the session's estimate of the cluster time.
     pub at: Timestamp,
     pub caller: Caller,
-    /// The number of what it makes, one of those that the session has reserved.
+    /// The number of the inode that the step creates. The session must have reserved it.
     pub inode: Option<InodeId>,
     /// `MakeMasked`, `Open`, `Link`, `Unlink`, `Rmdir`, `Rename`, `SetAttr` without a size, `SetXattr`,
     /// `RemoveXattr`, `Release` or `Passed`. The last step may be a `Commit`; its grants may be unsigned, because
@@ -591,7 +596,7 @@ fn op_of_step<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Op, D::Error
     tags::read_unnested(&WITHIN, "sequence operations", deserializer)
 }
 
-/// That a file was read.
+/// A report that a file was read.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct FileRead {
     pub inode: InodeId,
@@ -599,11 +604,11 @@ pub struct FileRead {
     pub grant: Grant,
     /// The file's ctime as the reader knew it.
     pub seen_ctime: Timestamp,
-    /// When, by the client's clock.
+    /// The time of the read, by the client's clock.
     pub at: Timestamp,
 }
 
-/// Who holds a lock, within a session.
+/// The owner of a lock within a session.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug)]
 pub struct LockOwner {
     pub space: LockSpace,
@@ -611,19 +616,20 @@ pub struct LockOwner {
     pub number: u64,
 }
 
-/// Locks of different spaces do not see each other, as on a local Linux file system, but for a delegation.
+/// Locks in different spaces do not conflict, as on a local Linux file system. The exception is a delegation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Debug)]
 pub enum LockSpace {
-    /// `fcntl`: of ranges.
+    /// `fcntl` locks on byte ranges.
     Range,
-    /// `flock`: of whole files.
+    /// `flock` locks on whole files.
     Whole,
-    /// The file's *delegation*: the session's own owner 0 has it alone, and its locks in the other spaces are given and
-    /// taken by the session itself. No other session gets a lock on the file before it is back.
+    /// The *delegation* of the file's locks. The session's owner 0 holds it exclusively, and the session then manages
+    /// the locks in the other spaces locally. No other session gets a lock on the file until the delegation is
+    /// returned.
     Delegation,
 }
 
-/// Bytes `first` to `last`, both of them inside.
+/// The bytes from `first` to `last`, inclusive.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, Debug)]
 pub struct LockRange {
     pub first: u64,
@@ -631,7 +637,7 @@ pub struct LockRange {
 }
 
 impl LockOwner {
-    /// A session itself, which has a file's delegation.
+    /// The owner that stands for the session itself, when it holds a file's delegation.
     pub const DELEGATION: LockOwner = LockOwner { space: LockSpace::Delegation, number: 0 };
 }
 
@@ -651,18 +657,18 @@ pub enum LockMode {
     Exclusive,
 }
 
-/// A lock as it is asked for.
+/// A request for a lock.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, Debug)]
 pub struct LockClaim {
     pub owner: LockOwner,
     pub range: LockRange,
     pub mode: LockMode,
-    /// The process, for people and for `F_GETLK`. No meaning outside of its machine.
+    /// The process ID, for display and for `F_GETLK`. It is meaningful only on the client's machine.
     pub process: u32,
 }
 
 impl LockClaim {
-    /// To be given what [`LockSpace::Delegation`] is.
+    /// The claim that requests the delegation of a file's locks ([`LockSpace::Delegation`]).
     pub const DELEGATION: LockClaim =
         LockClaim { owner: LockOwner::DELEGATION, range: LockRange::ALL, mode: LockMode::Exclusive, process: 0 };
 }
@@ -688,17 +694,17 @@ pub enum RenameMode {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ChunkCommit {
     pub chunk: ChunkId,
-    /// The epoch the client writes under; a lower one than the namenode's is refused.
+    /// The epoch under which the client writes. The leader refuses one that is lower than its own.
     pub epoch: Epoch,
-    /// Bytes that every replica in `replicas` has acknowledged. Never less than committed before.
+    /// The bytes that every replica in `replicas` has acknowledged. This is never less than the committed length.
     pub len: u32,
-    /// The replicas that count from here on: a subset of those that counted before.
+    /// The replicas that stay valid, which must be a subset of the valid ones before.
     pub replicas: Vec<NodeId>,
     /// Nothing more will be appended.
     pub seal: bool,
 }
 
-/// What becomes part of one file. The extents replace whatever they overlap.
+/// The extents to add to one file. They replace whatever they overlap.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct FileCommit {
     pub inode: InodeId,
@@ -713,7 +719,7 @@ pub struct FileCommit {
     pub append: bool,
 }
 
-/// What a mutation answers. Remembered in replicated state until the client acknowledges it.
+/// The reply to a mutation. The replicated state keeps it until the client acknowledges it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum OpReply {
     Done,
@@ -724,7 +730,7 @@ pub enum OpReply {
         grant: Option<Grant>,
     },
     Removed {
-        /// The inode that lost a name, if any, as it is after that.
+        /// The inode that lost a name, if any, with its attributes afterwards.
         inode: Option<Attr>,
     },
     Chunks(Vec<ChunkLocation>),
@@ -732,19 +738,19 @@ pub enum OpReply {
     Committed {
         files: Vec<Attr>,
     },
-    /// The first `done_bytes` of the range are done; the rest is to be asked for again.
+    /// The first `done_bytes` of the range are done. The client must request the rest again.
     Ranged {
         attr: Attr,
         done_bytes: u64,
     },
-    /// The first of the reserved numbers, which follow each other.
+    /// The first of the reserved numbers, which are consecutive.
     Reserved {
         first: InodeId,
     },
     Opened {
         grant: Grant,
     },
-    /// Of each file that was opened, in order.
+    /// A grant for each file that the batch opened, in order.
     Sequence {
         grants: Vec<Grant>,
     },
@@ -796,14 +802,15 @@ pub enum Query {
     StatFs,
     /// Whether the caller may access with these bits (4 read, 2 write, 1 execute). Answer: `Attr`.
     Access { inode: InodeId, mask: u8 },
-    /// What stands in the way of a lock, if anything. Answer: `Lock`.
+    /// Looks for a lock that conflicts with the claim. Answer: `Lock`.
     TestLock { inode: InodeId, claim: LockClaim },
     /// Answer: `Xattr`.
     GetXattr { inode: InodeId, name: XattrName },
-    /// The names that the caller may know of. Answer: `XattrNames`.
+    /// The attribute names that the caller may see. Answer: `XattrNames`.
     ListXattrs { inode: InodeId },
-    /// As `Open` for reading, and of `others`, at most `limits::OPEN_AHEAD_MAX`, those that are regular files which
-    /// this caller may read. All of `others` count as open until `Closed` says otherwise. Answer: `OpenedAhead`.
+    /// As `Open` for reading. It also opens those of `others` that are regular files which the caller may read.
+    /// `others` has at most `limits::OPEN_AHEAD_MAX` inodes, and all of them count as open until the client sends
+    /// `Closed`. Answer: `OpenedAhead`.
     OpenAhead { inode: InodeId, others: Vec<InodeId> },
     /// The recorded content hashes of a regular file that the caller may read. Answer: `Hashes`.
     Hashes { inode: InodeId },
@@ -829,7 +836,7 @@ pub enum Query {
 }
 
 impl Query {
-    /// The inode that the query names: of a look-up the directory.
+    /// The inode that the query names. For a look-up, that is the directory.
     pub fn inode(&self) -> Option<InodeId> {
         match self {
             Query::Lookup { parent, .. } => Some(*parent),
@@ -867,7 +874,7 @@ pub enum Answer {
     Map(FileMap),
     Chunks(Vec<ChunkLocation>),
     StatFs(StatFs),
-    /// The first lock in the way, by its range, and whose it is.
+    /// The first conflicting lock in the order of ranges, with its session.
     Lock(Option<(SessionId, LockClaim)>),
     Xattr(XattrValue),
     /// In order.
@@ -904,7 +911,7 @@ pub enum Answer {
 pub struct OpenedFile {
     pub attr: Attr,
     pub grant: Grant,
-    /// Of a regular file that was opened to be read: the map from its start on, of at most
+    /// For a regular file that was opened for reading, the start of its extent map, with at most
     /// `limits::OPENED_EXTENTS_MAX` extents.
     pub front: Option<Box<FileMap>>,
 }
@@ -923,7 +930,8 @@ pub struct DirEntry {
     pub name: Name,
     pub inode: InodeId,
     pub kind: FileKind,
-    /// Where to go on after this entry; stable while other entries come and go. Above 2.
+    /// The position at which to continue after this entry. It is greater than 2, and stays valid while other entries
+    /// are added and removed.
     pub cookie: u64,
     /// With `ReadDir { attrs: true }`.
     pub attr: Option<Attr>,
@@ -934,11 +942,11 @@ pub struct FileMap {
     /// Version and size of the file that this map belongs to.
     pub version: u64,
     pub size_bytes: u64,
-    /// By file offset; what no extent covers below the size is a hole.
+    /// Ordered by file offset. Any range below the size that no extent covers is a hole.
     pub extents: Vec<Extent>,
     /// Every chunk that the extents name, by id. A restricted key gets a chunk once for each range that it may read.
     pub chunks: Vec<ChunkLocation>,
-    /// The map is whole up to this file offset (a limit of extents cuts it).
+    /// The map is complete up to this file offset, where the limit on extents may have cut it.
     pub complete_to: u64,
 }
 
@@ -946,8 +954,8 @@ pub struct FileMap {
 pub struct ChunkLocation {
     pub chunk: ChunkId,
     pub epoch: Epoch,
-    /// Committed bytes that there are. In an answer of the leader, what extents name behind it is lost: the chunk's end
-    /// was cut off, because no disk had it.
+    /// The committed bytes that exist. In a reply of the leader, any part of an extent beyond this length is lost: the
+    /// chunk was truncated because no disk had its end.
     pub len: u32,
     /// Live replicas first, then those whose node is silent.
     pub replicas: Vec<ReplicaAt>,
@@ -975,7 +983,7 @@ pub struct ReplicaAt {
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct StatFs {
-    /// Of the live datanodes' disks, divided by the default replication.
+    /// The capacity of the live datanodes' disks, divided by the default replication.
     pub total_bytes: u64,
     pub free_bytes: u64,
     pub files: u64,

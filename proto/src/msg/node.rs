@@ -1,7 +1,7 @@
-//! Datanodes to namenodes: registration, heartbeats, reports; and the orders that come back.
+//! Requests from datanodes to namenodes (registration, heartbeats and reports), and the orders in the replies.
 //!
-//! Every datanode speaks to every namenode, so that whoever leads next knows who is alive. Only the
-//! leader answers with orders.
+//! Every datanode sends heartbeats to every namenode, so that the next leader already knows which are alive. Only the
+//! leader replies with orders.
 
 use std::net::SocketAddr;
 
@@ -24,15 +24,15 @@ pub enum NodeRequest {
     /// The replicas of one shard of the chunk-id space, by id, in pages. Answer: `Done`.
     ShardReport {
         shard: u16,
-        /// The digest that this report adds up to over its sealed replicas.
+        /// The digest of the sealed replicas in this report.
         digest: u64,
-        /// Zero for the first page; the last page says `last`.
+        /// Pages count from zero, and the last one has `last` set.
         page: u32,
         last: bool,
         replicas: Vec<ReplicaReport>,
     },
-    /// Has the leader say when there are orders that should not wait for the next heartbeat. They come with the one that
-    /// is sent then. Answer: `Done`, after ten seconds also without any.
+    /// A long poll that the leader answers when it has orders that should not wait for the next heartbeat. The datanode
+    /// then sends a heartbeat to fetch them. Answer: `Done`, which also comes after ten seconds without orders.
     AwaitOrders,
     /// After a heartbeat if it has changed, and otherwise after every tenth. Answer: `Done`.
     Report(DatanodeReport),
@@ -48,7 +48,7 @@ pub enum NodeReply {
 
 #[derive(Clone, PartialEq, Serialize, Deserialize, Debug)]
 pub struct Heartbeat {
-    /// Drawn at process start: a restart shows.
+    /// A random number, chosen when the process starts, by which the namenode detects a restart.
     pub boot: u64,
     /// Where clients and other datanodes reach the data plane.
     pub addr: SocketAddr,
@@ -59,12 +59,12 @@ pub struct Heartbeat {
     pub open: Vec<ReplicaReport>,
     /// Outcomes of orders since the last heartbeat that this namenode answered.
     pub outcomes: Vec<Outcome>,
-    /// Copies under way, so that a new leader does not order them again.
+    /// The copies in progress, so that a new leader does not order them again.
     pub copying: Vec<ChunkId>,
-    /// The first scan of the volumes is over: digests are complete. Before that nothing may be
-    /// concluded from what is missing.
+    /// The first scan of the volumes has finished, so the digests are complete. Until then, an unreported replica may
+    /// still exist.
     pub scanned: bool,
-    /// The node is about to stop in order.
+    /// The datanode is shutting down gracefully.
     pub leaving: bool,
     /// The datanode's clock when it sent this.
     pub now: Timestamp,
@@ -72,17 +72,16 @@ pub struct Heartbeat {
     pub skew: Option<Skew>,
     pub scrub: ScrubStatus,
     pub pace: Pace,
-    /// What fails together with it, as its configuration says; empty if that says nothing. At most
-    /// `limits::NODE_NAME_MAX` bytes.
+    /// The failure domain from the datanode's configuration, or empty. At most `limits::NODE_NAME_MAX` bytes.
     pub rack: String,
 }
 
-/// How quick a datanode's disks are, from its syncs of the last ten seconds. Under work only: an idle node shows none.
+/// A datanode's sync latency over the last ten seconds. An idle datanode has no samples.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct Pace {
     /// Syncs that ended in that time, at most 512.
     pub syncs: u32,
-    /// Nine of ten of them took at most so long, in milliseconds.
+    /// The 90th percentile of their latency, in milliseconds.
     pub sync_ms: u32,
 }
 
@@ -91,21 +90,21 @@ pub struct Pace {
 pub struct Skew {
     /// The datanode's clock minus the namenode's, in milliseconds.
     pub offset_ms: i64,
-    /// The truth is within half of this around `offset_ms`: what the round trip took, in milliseconds.
+    /// The round-trip time in milliseconds. The true offset is within half of this from `offset_ms`.
     pub round_trip_ms: u64,
 }
 
-/// How far a node is with reading its sealed replicas again. Times are seconds since 1970.
+/// The progress of a datanode's scrub. Times are seconds since 1970.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct ScrubStatus {
-    /// Every replica is to be verified at least so often.
+    /// Every replica must be verified at least once in this period.
     pub period_s: u64,
-    /// An administrator wants everything verified since then, by the node's own clock; 0 if nobody asked.
+    /// The time of an administrator's last scrub request by the datanode's clock, or 0 if there was none.
     pub asked_s: u64,
     /// Sealed replicas, and the bytes in them.
     pub chunks: u64,
     pub bytes: u64,
-    /// Of these: not verified since `asked_s`.
+    /// Those of them that have not been verified since `asked_s`.
     pub left_chunks: u64,
     pub left_bytes: u64,
     /// When the replica that has waited longest was last verified; 0 without replicas.
@@ -120,9 +119,10 @@ pub struct VolumeStatus {
     pub total_bytes: u64,
     pub free_bytes: u64,
     pub chunks: u64,
-    /// Latched at the first failed sync or write that is not "disk full", or when the folder has gone.
+    /// Set at the first failed sync, at a failed write other than "disk full", or when the directory has disappeared.
+    /// It then stays set.
     pub failed: Option<String>,
-    /// Its replicas are being moved away, by an administrator's wish: it takes nothing new.
+    /// An administrator is draining the volume, so it accepts no new replicas.
     pub draining: bool,
 }
 
@@ -142,35 +142,36 @@ pub struct HeartbeatReply {
     pub sent: Timestamp,
 }
 
-/// What a datanode is told to do. Each carries an epoch that is committed in the log; a replica with a
-/// higher epoch ignores it. Doing one twice is the same as doing it once.
+/// An order to a datanode. Each carries an epoch that is committed in the log, and a replica with a higher epoch
+/// ignores it. Orders are idempotent.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum Order {
-    /// The chunk ends at `len`: cut what lies behind, take the epoch, never append again.
+    /// Truncate the replica at `len`, adopt the epoch, and accept no more appends.
     Seal { chunk: ChunkId, epoch: Epoch, len: u32 },
     /// Move the replica to the trash if its epoch is at most this one.
     Delete { chunk: ChunkId, epoch: Epoch },
-    /// Fetch a sealed chunk, verify every frame, sync it, then say so in `outcomes`.
+    /// Fetch a sealed chunk, verify every frame, sync it, and report that in `outcomes`.
     Copy {
         chunk: ChunkId,
         epoch: Epoch,
         len: u32,
-        /// To try in this order.
+        /// The sources, in the order in which to try them.
         sources: Vec<ReplicaAt>,
         capability: Capability,
     },
-    /// Read the whole replica again and report what is found.
+    /// Verify the whole replica, and report the result.
     Verify { chunk: ChunkId, epoch: Epoch, len: u32 },
-    /// End the append stream of this open replica, if it has one: its writer seals the chunk and goes on elsewhere.
+    /// End the append stream of this open replica, if it has one. Its writer then seals the chunk and continues in
+    /// another.
     EndAppends { chunk: ChunkId, epoch: Epoch },
-    /// Verify every sealed replica that was not verified since this order came, ahead of its turn. `wish` tells one
-    /// wish from the next: what comes twice does not begin again.
+    /// Verify now every sealed replica that has not been verified since this order arrived. `wish` identifies the
+    /// administrator's request, so that a repeated order does not restart the scrub.
     Scrub { wish: u64 },
-    /// Make a sealed replica of this epoch out of `pieces` of other chunks, one behind the other; verify every frame
-    /// that they are in, sync the replica, then say so in `outcomes`. At most `limits::GATHER_PIECES_MAX` pieces.
+    /// Build a sealed replica with this epoch by concatenating `pieces` of other chunks. Verify every source frame,
+    /// sync the replica, and report that in `outcomes`. At most `limits::GATHER_PIECES_MAX` pieces.
     Gather { chunk: ChunkId, epoch: Epoch, pieces: Vec<Piece>, sources: Vec<GatherSource> },
-    /// The writer of this journal is gone: take no more appends, and tell the notes that name this version of their file
-    /// or a higher one.
+    /// The writer of this journal is gone. Accept no more appends, and report the records whose file version is at
+    /// least `version`.
     EndJournal { chunk: ChunkId, epoch: Epoch, version: u64 },
     /// Compute this parity chunk from the stripe's data chunks and sync it. Outcome: `Encoded`.
     Encode { chunk: ChunkId, epoch: Epoch, stripe: StripeTicket },
@@ -191,23 +192,23 @@ pub enum Order {
     MoveToClass { chunk: ChunkId, epoch: Epoch, class: Class },
 }
 
-/// A range of a chunk that goes into another one.
+/// A range of a source chunk that a compaction copies into a new chunk.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, Debug)]
 pub struct Piece {
-    /// Which of the sources, counted from 0.
+    /// The index of the source.
     pub source: u16,
-    /// In the source, in bytes.
+    /// The byte offset in the source.
     pub offset: u32,
-    /// In bytes, above 0.
+    /// The length in bytes, above 0.
     pub len: u32,
 }
 
-/// A chunk that pieces are taken from.
+/// A source chunk of a compaction.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct GatherSource {
     pub chunk: ChunkId,
     pub epoch: Epoch,
-    /// To try in this order, after the node's own.
+    /// The replicas to try, in order, after the datanode's own.
     pub replicas: Vec<ReplicaAt>,
     pub capability: Capability,
 }
@@ -243,24 +244,26 @@ pub enum Outcome {
         chunk: ChunkId,
         epoch: Epoch,
     },
-    /// The replica is good, but its volume is to be emptied and no other one here has room: copy it to another node.
+    /// The replica is intact, but its volume is draining and no other volume of this datanode has space. The leader
+    /// should copy it to another datanode.
     Unwanted {
         chunk: ChunkId,
         epoch: Epoch,
     },
-    /// The order of this epoch says that the chunk is longer than this node's replica. What is here is whole, was read
-    /// from the disk just now, and ends at a frame's end; and nothing that could be read lies behind it.
+    /// The replica is shorter than the length in the order with this epoch. Its bytes were just read from the disk and
+    /// are intact. They end at a frame boundary, and nothing readable follows them.
     Short {
         chunk: ChunkId,
         epoch: Epoch,
-        /// Bytes that are here.
+        /// The replica's length.
         len: u32,
     },
-    /// The replica that was to be gathered is complete, verified and synced here.
+    /// The replica that a compaction has built is complete, verified and synced here.
     Gathered {
         chunk: ChunkId,
         epoch: Epoch,
-        /// First eight bytes, little-endian, of the BLAKE3 of all its bytes: the same on every node.
+        /// The first eight bytes of the BLAKE3 hash of all its bytes, in little-endian order. Every datanode must
+        /// report the same value.
         hash: u64,
     },
     GatherFailed {
@@ -268,13 +271,14 @@ pub enum Outcome {
         epoch: Epoch,
         reason: String,
     },
-    /// The replica of a journal takes no more appends. These notes are in it, in order, and synced with their bytes.
+    /// The journal's replica accepts no more appends. It has these records, in order, and they and their data are
+    /// synced.
     JournalEnded {
         chunk: ChunkId,
         epoch: Epoch,
-        /// All but the last name at most `limits::NOTED_RANGES_MAX` ranges together.
+        /// Without the last record, they have at most `limits::NOTED_RANGES_MAX` ranges in total.
         notes: Vec<Noted>,
-        /// Why this node may have had more of them.
+        /// Why the list may be incomplete.
         fault: Option<String>,
     },
     /// The parity chunk is complete and synced here, unless there is a `fault`.
@@ -306,7 +310,7 @@ pub enum Outcome {
 pub struct ReplicaReport {
     pub chunk: ChunkId,
     pub epoch: Epoch,
-    /// Bytes whose frames are whole.
+    /// The length of the replica's intact frames.
     pub len: u32,
     pub sealed: bool,
 }

@@ -11,7 +11,8 @@ pub const FIRST_RECORD: u64 = 1 << 63;
 /// Encoded bytes of the records that the leader has not applied. They fit in one request.
 pub const PENDING_BYTES_MAX: usize = 512 << 10;
 
-/// The note in front of `len` bytes: the steps of the record `number`, or file data if that is `None`.
+/// The record header that precedes `len` bytes. Those are the steps of the record `number`, or file data if that is
+/// `None`.
 pub fn header(number: Option<u64>, len: usize) -> Result<Vec<u8>, CodecError> {
     Note { version: number.unwrap_or(0), mtime: Timestamp::default(), ranges: vec![(0, len as u32)] }.encode()
 }

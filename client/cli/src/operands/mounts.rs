@@ -59,5 +59,5 @@ impl Devices {
     }
 }
 
-/// The type of our mounts in the mount table.
+/// The type of a dfs mount in the mount table.
 pub const FUSE_TYPE: &str = "fuse.dfs";

@@ -23,7 +23,7 @@ use crate::error::{Exit, Failure, Result};
 /// The permissions that the owner needs to continue a temporary file.
 const CONTINUE: u16 = 0o600;
 
-/// After so many bytes, the copy of a file checks whether its source has changed, so that it does not waste more.
+/// After this many bytes, the copy of a file checks whether its source has changed, so that it does not waste more.
 const CHECK_BYTES: u64 = 256 << 20;
 
 /// As in Linux.

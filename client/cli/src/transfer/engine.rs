@@ -36,7 +36,7 @@ pub const WALKERS: usize = 4;
 /// Enough for the recursion into the deepest tree.
 const STACK_BYTES: usize = 16 << 20;
 
-/// After so many temporary failures in a row, a copy stops instead of waiting for each file. A copy out of the
+/// After this many temporary failures in a row, a copy stops instead of waiting for each file. A copy out of the
 /// cluster continues while the root directory answers, because other metadata groups may have work for it.
 const OUTAGE_FAILURES: usize = 8;
 

@@ -40,7 +40,7 @@ enum Start {
     /// At a slash before the first name, so that `**/a` matches `a`.
     AboveTop,
     AnyName,
-    /// So many names before the end.
+    /// This many names before the end.
     Last(usize),
 }
 

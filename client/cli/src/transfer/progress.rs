@@ -22,7 +22,7 @@ use crate::units;
 pub const TICK: Duration = Duration::from_millis(200);
 pub const LINE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The time left is estimated from so many recent ticks.
+/// The time left is estimated from this many recent ticks.
 const SAMPLES: usize = 100;
 
 /// A file takes about as long to create as this much data takes to copy.
@@ -31,7 +31,7 @@ const FILE_COST_BYTES: u64 = 64 << 10;
 const BAR_COLUMNS: usize = 10;
 const LINE_COLUMNS: usize = 79;
 
-/// Without `-v`, only so many existing files and lost attributes are listed.
+/// Without `-v`, only this many existing files and lost attributes are listed.
 const LISTED_MAX: u64 = 10;
 
 pub enum Event {

@@ -8,7 +8,7 @@ use crate::remote::Remote;
 use crate::session_records::session_folder;
 
 /// Runs `work` with a session that suits a copy. If `writes`, the directories that it creates or keeps changing are
-/// private to the session, which batches the changes in them.
+/// delegated to the session, which batches the changes in them.
 pub async fn with_session<T>(
     context: &Context,
     writes: bool,

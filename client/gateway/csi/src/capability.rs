@@ -1,4 +1,6 @@
 //! How a caller wants to use a volume: its access mode, mount options and group.
+//!
+//! It refuses mount options that would select another directory or cluster, or affect the node.
 
 use tonic::Status;
 

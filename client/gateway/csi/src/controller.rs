@@ -1,4 +1,7 @@
 //! The Controller service: creates, expands and deletes dynamic volumes.
+//!
+//! It needs an administrator's key. Kubernetes repeats calls that may still take effect, so a request can find the work
+//! of an interrupted one.
 
 mod copies;
 mod junctions;

@@ -1,4 +1,7 @@
 //! Serves unary gRPC calls on a Unix socket.
+//!
+//! Each call runs in its own task, so it finishes even if its caller stops waiting. The size of a request and the
+//! number of running calls are limited.
 
 use std::collections::HashMap;
 use std::convert::Infallible;

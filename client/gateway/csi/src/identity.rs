@@ -1,4 +1,6 @@
 //! The Identity service, which the controller and the node plugin both serve.
+//!
+//! Its probe does not depend on the cluster, because a restart would not help while that is unreachable.
 
 use std::str::FromStr;
 

@@ -1,4 +1,6 @@
 //! Lets one call at a time work on a volume or a mount point.
+//!
+//! A call waits only for a limited time. Kubernetes repeats one that is refused.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};

@@ -1,4 +1,6 @@
 //! The Node service: one mount per volume, and a bind of it per pod.
+//!
+//! The mounts belong to the mounter, so they continue when this service stops.
 
 mod commands;
 mod group;

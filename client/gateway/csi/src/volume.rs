@@ -1,4 +1,6 @@
 //! Volume IDs, and the directories that they stand for.
+//!
+//! Resolving a volume follows no symlink, because a pod could point one at any directory.
 
 use dfs_client::proto::limits::PATH_MAX;
 use dfs_client::{Attr, Caller, Dfs, FileKind, Name};

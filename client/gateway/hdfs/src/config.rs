@@ -1,4 +1,6 @@
 //! What a gateway listens on, and which clients it admits.
+//!
+//! Both protocols are off by default. If no network is allowed, only loopback clients are admitted.
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::ops::RangeInclusive;

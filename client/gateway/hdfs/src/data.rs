@@ -1,4 +1,7 @@
-//! The data transfer protocol: reading, writing and summing blocks. A connection carries one operation at a time.
+//! The data transfer protocol: reading, writing and summing blocks.
+//!
+//! A connection carries one operation at a time. The block token alone decides which file is meant, and whether it may
+//! be read or written.
 
 pub mod credentials;
 pub mod packet;

@@ -1,4 +1,4 @@
-//! The metrics of both protocols.
+//! The metrics of both protocols. All unknown operations share one label, so clients cannot add series.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;

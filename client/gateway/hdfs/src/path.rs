@@ -1,4 +1,4 @@
-//! Absolute paths, as HDFS clients send them.
+//! Absolute paths, as HDFS clients send them. A parsed path has no empty components, and no `.` or `..`.
 
 use std::fmt;
 

@@ -1,4 +1,7 @@
 //! Hadoop's RPC, version 9: the handshake, frames, and calls that overlap on one connection.
+//!
+//! Each call runs in its own task, so a change completes even if its connection breaks. All running calls share one
+//! memory budget, and the gateway reads no connection while that is used up.
 
 mod calls;
 mod convert;

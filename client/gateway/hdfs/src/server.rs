@@ -1,4 +1,7 @@
 //! The listening ports, the admission of connections, and shutdown.
+//!
+//! The number of connections is limited, and further clients wait in the kernel's backlog. At shutdown, running
+//! operations get ten seconds to finish.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};

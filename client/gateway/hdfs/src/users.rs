@@ -1,4 +1,7 @@
-//! HDFS names users and groups, and dfs numbers them. The gateway's own user database translates.
+//! Translates between HDFS's names of users and groups and the IDs of dfs, through the gateway's own user database.
+//!
+//! Only the configured superuser acts as root. Without Kerberos, names that have no ID share one user, whose changes
+//! are refused.
 
 pub mod registry;
 

@@ -1,4 +1,7 @@
 //! WebHDFS: HTTP connections, and the form of responses.
+//!
+//! Each request runs in its own task, so an upload releases its lease even if the connection breaks. An error during a
+//! download breaks the connection, so that the client cannot take a part for the whole.
 
 pub mod auth;
 mod browsers;

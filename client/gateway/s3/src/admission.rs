@@ -1,4 +1,7 @@
 //! Decides whether a request is served, and shares the gateway between users.
+//!
+//! It limits the memory of all request bodies and each user's running requests. Only operations that check a bucket's
+//! grants can serve a request without a signature.
 
 pub mod budget;
 pub mod features;

@@ -1,4 +1,6 @@
-//! Preconditions of reads and writes.
+//! Preconditions of reads and writes, in the order of RFC 9110.
+//!
+//! The leader checks the precondition of a write again when it publishes the new file.
 
 use dfs_client::Condition;
 use http::HeaderMap;

@@ -1,4 +1,7 @@
 //! A cache of what the gateway has read from the leader within the last second.
+//!
+//! Nothing invalidates it across gateways, so a removed key or grant works on another gateway for up to that long.
+//! Errors are not cached.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};

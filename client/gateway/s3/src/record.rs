@@ -1,4 +1,7 @@
 //! What S3 knows about an object beyond its bytes. The record is JSON in one extended attribute of the file.
+//!
+//! A record is tied to one version of the file's content. After a write through another protocol, only the fields that
+//! do not depend on the bytes remain valid.
 
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -1,4 +1,6 @@
 //! The listening socket, TLS and the limits of a connection.
+//!
+//! Each request runs in its own task, so a client that disconnects does not cancel a change halfway.
 
 use std::convert::Infallible;
 use std::io;

@@ -1,4 +1,6 @@
 //! Buckets and objects as directories and files. No path follows a symlink.
+//!
+//! An upload writes a nameless file, and gives it its name and record atomically once the data is durable.
 
 mod directories;
 mod junctions;

@@ -1,4 +1,7 @@
 //! Moves the bytes of objects between HTTP bodies and files, one block at a time.
+//!
+//! An upload's length and checksums are verified. A download returns only one version of a file, and an error after its
+//! first block breaks the connection.
 
 use std::ops::{Range, RangeInclusive};
 

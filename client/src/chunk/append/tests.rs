@@ -164,7 +164,7 @@ fn a_chain_that_fails_before_its_sync_strands_what_it_acknowledged() {
     assert_eq!((state.strands_bytes(), state.durable()), (true, 0));
 }
 
-/// A and B have synced 100 bytes, and C has not heard of them.
+/// A and B have synced 100 bytes, and C has not received them.
 fn promised() -> AppendState {
     let mut state = fan();
     state.place([100]).unwrap();

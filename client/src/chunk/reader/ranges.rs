@@ -21,7 +21,7 @@ use crate::boxed::Boxed;
 /// Ranges at most this far apart are read as one: the bytes between them cost less than a second look-up and hash.
 const GAP_MAX: u32 = 16 << 10;
 
-/// A datanode that sends nothing for so long is given up, unless other reads are slow too.
+/// The client gives up on a datanode that sends nothing for this long, unless other reads are slow too.
 const STALL: Duration = Duration::from_secs(1);
 
 /// The ranges to read from one chunk, and those that have arrived.

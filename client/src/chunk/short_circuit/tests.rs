@@ -40,7 +40,7 @@ fn any_range_is_read_through_whole_frames() {
     assert!(reason.contains("ends before offset 36") && front == all[30..35]);
 }
 
-/// Memory is a file system that takes no such flag.
+/// An in-memory file system rejects the flag.
 #[test]
 fn what_cannot_be_kept_out_of_the_page_cache_is_read_all_the_same() {
     let mut file = File::from(memfd_create("chunk", MemfdFlags::CLOEXEC).unwrap());
@@ -84,7 +84,7 @@ fn a_file_that_was_cut_off_is_damaged_unless_it_was_removed() {
 fn what_is_in_memory_is_read_at_once_and_only_if_it_is_right() {
     use std::os::unix::fs::FileExt;
     let file = chunk_file(&[10, 20, 5]);
-    // What has just been written is; some file systems cannot tell, and then the answer is no.
+    // Data that was just written is cached, but some file systems cannot tell, and then the read returns nothing.
     let read = file.read_cached(5, 20);
     assert!(read.is_none_or(|bytes| bytes[..] == [vec![0; 5], vec![1; 15]].concat()[..]));
     assert_eq!(file.read_cached(30, 6), None, "behind the end");

@@ -16,40 +16,41 @@ use super::{ChunkListener, ChunkWriter, Shape};
 use crate::chunk::frames::{self, Frames};
 use crate::cluster::datanodes::Datanodes;
 
-/// A lane that owes bytes and shows no progress for so long has failed. A chain gets more for each of
-/// its nodes, as its nodes do, so that the one nearest to the trouble speaks up first and names it.
+/// A lane fails if it has unacknowledged bytes and makes no progress for this long. A chain gets extra time for each of
+/// its datanodes, as the datanodes do themselves, so that the one nearest to the failure reports first and names the
+/// culprit.
 const PROGRESS: Duration = Duration::from_secs(5);
 const PROGRESS_HOP: Duration = Duration::from_secs(1);
 
-/// A lane that owes only a sync gets longer: a busy disk takes its time.
+/// A lane that only has a sync outstanding gets longer, because a busy disk is slow.
 const PROGRESS_SYNC: Duration = Duration::from_secs(30);
 
-/// How long a journal's notes wait for each other on their way to a node that is not asked to sync. Together they cost both
-/// ends hardly more than one does.
+/// How long journal records are collected for a datanode that is not asked to sync. A batch costs both ends hardly more
+/// than one record.
 const TRAIL: Duration = Duration::from_millis(10);
 
-/// A lane of a node that has just failed another lane gets no more than this, for bytes or a sync.
+/// The limit for a lane whose datanode has just failed another lane, for both bytes and syncs.
 const PROGRESS_SUSPECT: Duration = Duration::from_secs(3);
 
-/// How often a waiting lane looks whether its node has come under suspicion, and whether it is heard at all.
+/// How often a waiting lane checks whether its datanode has become suspect or silent.
 const CHECK: Duration = Duration::from_millis(500);
 
-/// A node that owes something and is not heard at so many checks in a row is gone: a live one reports once a
-/// second, and may be late by as much again. Its connection would notice later. Checks are counted, and not time,
-/// because this process may have stood still itself.
+/// A datanode with outstanding work counts as dead if it is silent at this many checks in a row. A live one reports
+/// once a second, and may be a second late. The connection's own timeout would take longer. The client counts checks
+/// instead of time, because this process may itself have been paused.
 const SILENT_CHECKS: u32 = 4;
 
 pub(super) struct LaneHandle {
-    /// Unbounded as a type; the writer's window bounds what is in it.
+    /// The channel is unbounded, but the writer's window limits its content.
     pub queue: mpsc::UnboundedSender<LaneItem>,
-    /// The lane owes something from here on.
+    /// Notified when the lane has new outstanding work.
     pub owing: Notify,
-    /// What is in the queue is not to wait for more.
+    /// Notified when the queued items must be sent without further delay.
     pub hurry: Notify,
 }
 
 impl LaneHandle {
-    /// A lane that has ended does not hear it, and its pieces have been settled.
+    /// A lane that has ended ignores the item, and its pieces have already been settled.
     pub fn send(&self, item: LaneItem) {
         let may_wait = item.may_wait();
         let _ = self.queue.send(item);
@@ -70,7 +71,7 @@ pub(super) enum LaneItem {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Urgency {
-    /// With a sync behind them.
+    /// Sent at once, followed by a sync.
     Synced,
     Now,
     /// After `TRAIL`, or with the next item that cannot wait.
@@ -154,7 +155,7 @@ async fn start(
     .unwrap_or(Err(RpcError::Timeout(patience.as_millis())))
 }
 
-/// Whether the node keeps up is watched where its acknowledgements arrive.
+/// Sends the queued items. The code that receives the acknowledgements checks whether the datanode keeps up.
 async fn send_items(
     writer: &ChunkWriter,
     lane: usize,
@@ -163,7 +164,7 @@ async fn send_items(
 ) -> Result<(), RpcError> {
     let mut parts = Vec::new();
     while let Some(first) = items.recv().await {
-        // What has waited for each other goes in one piece.
+        // Items that were collected are sent in one write.
         let mut others = 0;
         if first.may_wait() {
             let _ = tokio::time::timeout(TRAIL, writer.lanes[lane].hurry.notified()).await;
@@ -174,7 +175,7 @@ async fn send_items(
             match item {
                 LaneItem::Frames(frames, urgency) => {
                     parts.extend(frames::items(&frames));
-                    // In one go with the bytes: a node that finds both writes and syncs without a wait in between.
+                    // Send the sync with the data, so that the datanode writes and syncs without a wait in between.
                     parts.extend((urgency == Urgency::Synced).then_some(SYNC));
                 }
                 LaneItem::Sync => parts.push(SYNC),
@@ -232,7 +233,7 @@ async fn receive_events(
         tokio::select! {
             (received, recv) = &mut event => {
                 match received {
-                    // They have made the chunk and synced it: whatever they were suspected of is over.
+                    // These datanodes have created and synced the chunk, so they are no longer suspect.
                     Ok(Some(AppendEvent::Ready)) => route.iter().for_each(|replica| datanodes.health.trust(replica.node)),
                     Ok(Some(AppendEvent::Ack { written, synced })) => writer.handle_ack(lane, written, synced),
                     Ok(Some(AppendEvent::Failed { node, error })) => {
@@ -245,11 +246,11 @@ async fn receive_events(
                     Err(error) => return Err(LaneFailure::new(head, error.kind(), error)),
                 }
                 last_progress = Instant::now();
-                // Within a machine it did not come by the connection.
+                // On the same machine, the event did not arrive through the connection.
                 silence = Silence::default();
                 event = Box::pin(next_event(recv));
             }
-            // The clock starts when the lane begins to owe something.
+            // The timeout starts when the lane begins to have outstanding work.
             () = writer.lanes[lane].owing.notified() => if patience.is_none() {
                 last_progress = Instant::now();
                 silence = Silence::default();
@@ -262,7 +263,7 @@ async fn receive_events(
                 }
                 next_check = Instant::now() + CHECK;
                 if silence.lasts(connection.received()) {
-                    // So that nobody else waits for it.
+                    // Close the connection, so that no other request waits for this datanode.
                     connection.close();
                     return Err(LaneFailure::new(head, ErrorKind::Timeout, "the datanode stopped responding"));
                 }
@@ -271,7 +272,7 @@ async fn receive_events(
     }
 }
 
-/// Checks at which nothing new had been received.
+/// Counts the checks at which nothing new had been received.
 #[derive(Default)]
 struct Silence {
     received: u64,
@@ -286,7 +287,7 @@ impl Silence {
     }
 }
 
-/// The next event together with the stream: receiving cannot be broken off and taken up again.
+/// Returns the next event together with the stream, because receiving cannot be cancelled and resumed.
 async fn next_event(mut recv: RecvStream) -> (Result<Option<AppendEvent>, RpcError>, RecvStream) {
     (recv.recv_optional().await, recv)
 }

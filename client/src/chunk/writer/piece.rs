@@ -48,11 +48,12 @@ impl Drop for Stored {
     }
 }
 
-/// Bytes to append in a row.
+/// Bytes to append contiguously.
 pub(crate) struct Piece {
     pub owner: Owner,
-    /// Each is in frames of its own: a reader of one need not read another.
+    /// Each run gets its own frames, so that reading one does not require reading another.
     pub runs: Vec<Vec<Bytes>>,
-    /// A caller waits until it is synced: the disks are told so right behind it, and not a round trip later.
+    /// A caller waits until the piece is synced, so the sync request follows the data directly instead of a round trip
+    /// later.
     pub sync: bool,
 }

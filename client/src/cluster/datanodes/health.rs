@@ -12,17 +12,17 @@ use dfs_rpc::hedges::HedgeBudget;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// How long a node that failed is used only if there is no other, or until it has served again. By then the namenode
-/// knows too.
+/// How long the client uses a failed datanode only as a last resort, unless it serves a request sooner. By then the
+/// namenode knows of the failure too.
 const SUSPICION: Duration = Duration::from_secs(30);
 
-/// Reads that are remembered, of all nodes together: enough for a twentieth of them to mean something.
+/// The number of read latencies that are kept, over all datanodes. It is enough for a meaningful 95th percentile.
 const READS_KEPT: usize = 100;
-/// Below so many nothing is known of what is usual.
+/// With fewer samples, the usual latency is unknown.
 const READS_MIN: usize = 20;
 
-/// A second node is asked when a read takes twice as long as nineteen of twenty do; but never as soon as a slight delay
-/// of the scheduler, and always when somebody begins to notice. After Dean and Barroso, "The Tail at Scale", 2013.
+/// The client hedges a read that takes twice the 95th percentile of recent reads. The lower bound ignores scheduling
+/// delays, and the upper bound is where users begin to notice. After Dean and Barroso, "The Tail at Scale", 2013.
 const HEDGE_MIN: Duration = Duration::from_millis(20);
 const HEDGE_MAX: Duration = Duration::from_millis(500);
 
@@ -32,14 +32,15 @@ const LOSSES_MIN: u32 = 2;
 const AVOIDED_MIN: Duration = Duration::from_secs(2);
 const DOUBLINGS_MAX: u32 = 4;
 
-/// So many reads more under way at one node than at another one count.
+/// A datanode counts as busier than another for each multiple of this many reads in flight.
 const MUCH_BUSIER: u32 = 8;
-/// The same on this host: more than several readers of one file have under way, with what the kernel reads ahead.
+/// The same for datanodes on this host. It exceeds what several readers of one file have in flight, including the
+/// kernel's readahead.
 const MUCH_BUSIER_HERE: u32 = 64;
 
 #[derive(Default)]
 pub(crate) struct Nodes {
-    /// Bounded by the number of nodes there are.
+    /// Bounded by the number of datanodes.
     seen: Mutex<HashMap<NodeId, Seen>>,
     /// How long the last reads took.
     reads: Mutex<VecDeque<Duration>>,
@@ -93,7 +94,7 @@ impl Nodes {
         self.seen.lock().get(&node).is_some_and(Seen::is_suspect)
     }
 
-    /// The one that failed last comes first: it is the least likely to be back.
+    /// The suspected datanodes. The one that failed last comes first, because it is the least likely to be back.
     pub fn suspects(&self) -> Vec<NodeId> {
         let seen = self.seen.lock();
         let mut suspects: Vec<_> = seen.iter().filter(|(_, seen)| seen.is_suspect()).collect();
@@ -172,13 +173,14 @@ impl Nodes {
         (2 * *slowest_usual).clamp(HEDGE_MIN, HEDGE_MAX)
     }
 
-    /// Replicas in the order in which to ask them for bytes from `start` on: not failed or slow ones, rather this
-    /// host's, then those that are less busy by far. Among equals it is the same one each time for a mebibyte of the
-    /// chunk, so that it is in the cache of one node and not of three, and another one for the next, so that several
-    /// work for one file. On this host it is the same one for the whole chunk: the kernel reads ahead in its file, and
-    /// would do so in each that somebody begins with.
+    /// Orders the replicas for a read from offset `start`. Failed and slow datanodes come last. The client prefers
+    /// those on this host, and then those that are much less busy.
     ///
-    /// `is_here` says whether an address is one of this host, and is asked once for each.
+    /// Among equals it chooses the same replica for each mebibyte of the chunk, so that only one datanode caches that
+    /// data. The next mebibyte goes to another, so that several datanodes serve one file. On this host it chooses the
+    /// same replica for the whole chunk, because the kernel reads ahead in every file that is read.
+    ///
+    /// `is_here` says whether an address belongs to this host, and is called once for each.
     pub fn order(
         &self,
         chunk: ChunkId,
@@ -198,8 +200,8 @@ impl Nodes {
         order
     }
 
-    /// Replicas in the order in which a chain passes on what is written: this host's first, so that no byte crosses the
-    /// network on its way to a node from which it would come back. `is_here` as for `order`.
+    /// Orders the replicas for a write chain. This host's replica comes first, so that no data crosses the network only
+    /// to come back. `is_here` is as for `order`.
     pub fn chain(&self, replicas: &[ReplicaAt], is_here: impl Fn(IpAddr) -> bool) -> Vec<ReplicaAt> {
         let mut seen = self.seen.lock();
         let mut chain = replicas.to_vec();

@@ -6,14 +6,15 @@ use dfs_proto::InodeId;
 
 use crate::capacity::capacity;
 
-/// Names of a directory that were asked for and found, before a page is fetched. A page costs the namenode as much
-/// as some ten look-ups.
+/// The client fetches a page after this many successful look-ups in a directory have missed the cache. A page costs the
+/// namenode about as much as ten look-ups.
 const MISSES: u32 = 4;
 
-/// Pages of one directory. Whoever draws names from a huge directory at random would pay for pages without use.
+/// The most pages that are fetched of one directory. Random look-ups in a huge directory would otherwise fetch useless
+/// pages.
 const PAGES_MAX: u32 = 16;
 
-/// Directories that are counted at one time; beyond that all counts begin anew.
+/// The most directories that are tracked. Beyond this number, all counts are reset.
 const DIRECTORIES_MAX: usize = 256;
 
 /// Listing stops at this debt, which is about the number of files that the cache holds. A program that looks up names
@@ -34,13 +35,13 @@ pub(crate) struct Ahead {
 struct Progress {
     misses: u32,
     pages: u32,
-    /// The cookie behind which the next page begins.
+    /// The cookie after which the next page begins.
     after: u64,
     ended: bool,
 }
 
 impl Ahead {
-    /// A name in the directory was not in memory, and led somewhere.
+    /// Counts a successful look-up in the directory that missed the cache.
     pub fn missed(&mut self, directory: InodeId) {
         if self.directories.len() >= DIRECTORIES_MAX && !self.directories.contains_key(&directory) {
             self.directories.clear();
@@ -55,7 +56,7 @@ impl Ahead {
         self.debt = self.debt.saturating_sub(PAID_BY_HIT);
     }
 
-    /// The cookie behind which to list the directory now, if that is worth it.
+    /// The cookie after which to list the directory now, if that is worthwhile.
     pub fn next(&mut self, directory: InodeId) -> Option<u64> {
         let progress = self.directories.get_mut(&directory)?;
         let is_paid_for = self.debt < capacity(DEBT_MAX);
@@ -67,7 +68,8 @@ impl Ahead {
         Some(progress.after)
     }
 
-    /// A page was fetched; `after` is the cookie of its last entry, `None` if nothing follows, or none can be had.
+    /// Records a fetched page. `after` is the cookie of its last entry, or `None` if no further page exists or is
+    /// available.
     pub fn listed(&mut self, directory: InodeId, entries: usize, after: Option<u64>) {
         self.debt += entries;
         if let Some(progress) = self.directories.get_mut(&directory) {

@@ -15,13 +15,13 @@ use super::listings::Listings;
 use super::unlocked::Unlocked;
 use super::xattrs::{Fact, Xattrs};
 
-/// Names and attributes kept; when there are more all are forgotten. About 40 MiB.
+/// The most cached names and attributes, about 40 MiB. Beyond this number, the cache is cleared.
 const ENTRIES_MAX: usize = 128 << 10;
 
 /// A longer ACL, with more than 31 entries, is not cached.
 const ACL_BYTES_MAX: usize = 256;
 
-/// Inodes share so many marks of the last time they were forgotten.
+/// The number of slots that record the last invalidation. Inodes share them.
 const MARKS: usize = 4096;
 
 pub(crate) struct Memory {
@@ -32,18 +32,18 @@ pub(crate) struct Memory {
     acls: HashMap<InodeId, XattrValue>,
     /// Of some inodes in `attrs`.
     xattrs: Xattrs,
-    /// By directory. `None`: there is nothing of that name.
+    /// The cached names, by directory. `None` means that the name does not exist.
     names: HashMap<InodeId, HashMap<Name, Option<InodeId>>>,
     /// Complete directories: each of their names is in `names` or in this short list.
     whole: HashMap<InodeId, Vec<Name>>,
     /// How often everything was dropped to make room.
     dropped: u64,
     entries: usize,
-    /// Goes up with everything that is forgotten.
+    /// A logical clock that advances with every invalidation.
     clock: u64,
-    /// Of inodes that share a mark: when one of them was forgotten last.
+    /// For each slot, the `clock` value at the last invalidation of one of its inodes.
     marks: Vec<u64>,
-    /// When everything was.
+    /// The `clock` value when the whole cache was last cleared.
     cleared: u64,
     valid_until: Moment,
     /// The latest change that the leader may still apply without invalidating this cache.
@@ -51,21 +51,22 @@ pub(crate) struct Memory {
     pub ahead: Ahead,
     unlocked: Unlocked,
     pub(super) listings: Listings,
-    /// What changes of our own are about to touch: the attributes of inodes, and names in directories; and how many.
+    /// The number of this client's changes in flight that touch each inode's attributes. `changing_names` counts the
+    /// same for names.
     changing: HashMap<InodeId, usize>,
     changing_names: HashMap<(InodeId, Name), usize>,
 }
 
-/// What a change of our own may touch.
+/// The inodes and names that a change by this client may touch.
 #[derive(Debug, Default)]
 pub(crate) struct Concerned {
     pub inodes: Vec<InodeId>,
-    /// By directory. Of the directory itself only the attributes are concerned.
+    /// Each name with its directory. Of the directory itself, only the attributes are affected.
     pub names: Vec<(InodeId, Name)>,
 }
 
-/// The moment at which a question was sent. What was forgotten after it must not be learned from its
-/// answer, which may be older.
+/// The point at which a request was sent. Its answer must not be cached for anything that was invalidated later,
+/// because the answer may be older than the invalidation.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Asked {
     clock: u64,
@@ -102,9 +103,9 @@ impl Memory {
         }
     }
 
-    /// To be called before a change is sent. Until `change_ended` nothing about what is concerned is answered from
-    /// memory: others may see the change before its reply is here, which is what tells this session to forget. Adds
-    /// what the names are known to lead to, and their directories.
+    /// Call before a change is sent. Until `change_ended`, the cache does not answer for what the change concerns:
+    /// other clients may see the change before its reply arrives, and only the reply invalidates this session's cache.
+    /// Adds the names' cached targets and their directories to `concerned`.
     pub fn change_begins(&mut self, concerned: &mut Concerned) {
         for (parent, name) in &concerned.names {
             concerned.inodes.push(*parent);
@@ -117,7 +118,7 @@ impl Memory {
         }
     }
 
-    /// The change has been answered, or given up.
+    /// Ends a change that was answered or abandoned.
     pub fn change_ended(&mut self, concerned: &Concerned) {
         self.clock += 1;
         for inode in &concerned.inodes {
@@ -130,8 +131,8 @@ impl Memory {
         }
     }
 
-    /// As `forget_own` and `change_ended` for a change that was asked for at `asked`, and learns what was told with its
-    /// answer: of what was forgotten meanwhile, for whatever other reason, nothing.
+    /// As `forget_own` and `change_ended`, for a change that was sent at `asked`. It then caches the entries in the
+    /// reply, except those that something else has invalidated meanwhile.
     pub fn change_told(
         &mut self,
         concerned: &Concerned,
@@ -152,7 +153,7 @@ impl Memory {
         let dropped = self.dropped;
         self.forget_own(inodes, &concerned.names);
         self.change_ended(concerned);
-        // Nothing can come between what was just forgotten and this.
+        // No other invalidation can come between the one above and this update.
         let now = Asked { clock: self.clock, ..asked };
         for told in &fresh {
             self.learn_attr(now, &told.directory, valid_until);
@@ -161,7 +162,7 @@ impl Memory {
         if dropped != self.dropped {
             return;
         }
-        // Of a whole directory only these names were forgotten, and are known again.
+        // A complete directory has lost only these names, and they are cached again.
         if fresh.len() == concerned.names.len() {
             self.listings.follow(told);
             whole.into_iter().for_each(|(directory, listed)| self.set_whole(directory, listed));
@@ -187,8 +188,8 @@ impl Memory {
         }
     }
 
-    /// Runs `forget` for a commit that was sent at `asked`, and replaces the cached attributes of its files with those of
-    /// the reply. The session keeps watching what it changes, but a commit begins no watch.
+    /// Runs `forget` for a commit that was sent at `asked`, and replaces the cached attributes of its files with those
+    /// of the reply. The session keeps its cache registrations for what it changes, but a commit adds none.
     pub fn committed(&mut self, asked: Asked, files: &[Attr], forget: impl FnOnce(&mut Memory)) {
         let is_newer = |attr: &Attr| self.attrs.get(&attr.inode).is_some_and(|cached| cached.version < attr.version);
         let is_watched = |attr: &&Attr| attr.nlink > 0 && is_newer(attr) && self.may_learn(asked, &[attr.inode]);
@@ -198,7 +199,7 @@ impl Memory {
         watched.into_iter().for_each(|attr| self.learn_attr(now, attr, self.valid_until));
     }
 
-    /// To be called before a question is sent.
+    /// Call before a request is sent.
     pub fn ask(&self, now: Moment) -> Asked {
         Asked { clock: self.clock, at: now }
     }
@@ -249,7 +250,8 @@ impl Memory {
         self.attr(inode, now).or_else(|| self.permissions(inode, now)).and(self.acls.get(&inode))
     }
 
-    /// The inode's attributes must have been cached at `asked`, because the query for an ACL registers no watch.
+    /// The inode's attributes must have been cached at `asked`, because the query for an ACL adds no cache
+    /// registration.
     pub fn learn_acl(&mut self, asked: Asked, inode: InodeId, acl: &XattrValue) {
         if self.may_learn(asked, &[inode]) && self.has_permissions(inode) && acl.as_bytes().len() <= ACL_BYTES_MAX {
             self.acls.insert(inode, acl.clone());
@@ -295,20 +297,20 @@ impl Memory {
         }
     }
 
-    /// Until when these attributes are believed, if they are the latest known. The atime need not be: reads of this
-    /// client's own go into it later.
+    /// When these attributes expire, if they equal the cached ones. The atime may differ, because this client's own
+    /// reads update it later.
     pub fn believed_until(&self, attr: &Attr, now: Moment) -> Option<Moment> {
         let known = self.attr(attr.inode, now)?;
         let same = Attr { atime: attr.atime, ..known.clone() } == *attr;
         same.then_some(self.valid_until)
     }
 
-    /// Until when everything here is believed.
+    /// When the cache lease ends.
     pub fn valid_until(&self) -> Moment {
         self.valid_until
     }
 
-    /// What the name leads to; `Some(None)` if it is known to lead nowhere.
+    /// The name's cached target. `Some(None)` if the name is known not to exist.
     pub fn name(&self, parent: InodeId, name: &Name, now: Moment) -> Option<Option<&Attr>> {
         self.target(parent, name, now)?.map_or(Some(None), |inode| self.attrs.get(&inode).map(Some))
     }
@@ -321,14 +323,14 @@ impl Memory {
         };
         match known {
             _ if now >= self.valid_until => None,
-            // Few changes are under way at a time, and mostly none.
+            // Few changes are in flight at a time, and usually none.
             _ if !self.changing_names.is_empty() && self.is_changing(parent, name) => None,
             Some(inode) if self.changing.contains_key(inode) => None,
             known => Some(*known),
         }
     }
 
-    /// The regular files that names in the directory are known to lead to; none if more than `max` names are known.
+    /// The regular files among the directory's cached names. Empty if more than `max` names are cached.
     pub fn files_in(&self, directory: InodeId, max: usize) -> Vec<InodeId> {
         let names = self.names.get(&directory).filter(|names| names.len() <= max);
         let names = names.into_iter().flat_map(|names| names.values().copied().flatten());
@@ -395,8 +397,8 @@ impl Memory {
         }
     }
 
-    /// As `forget`, after a change of our own that came or went with these names: of their directories, which are
-    /// still watched, the other names are kept.
+    /// As `forget`, after this client's own change has added or removed these names. Their directories are still
+    /// registered at the leader, so their other names stay cached.
     pub fn forget_own(&mut self, inodes: &[InodeId], names: &[(InodeId, Name)]) {
         let (parents, others): (Vec<InodeId>, Vec<InodeId>) =
             inodes.iter().partition(|inode| names.iter().any(|(parent, _)| parent == *inode));
@@ -423,7 +425,7 @@ impl Memory {
         self.changing_names.keys().any(|(directory, changing)| *directory == parent && changing == name)
     }
 
-    /// Forgets names, and what is being asked now of their directories.
+    /// Drops these names, and outdates the answers in flight about their directories.
     fn forget_names(&mut self, names: &[(InodeId, Name)]) {
         self.clock += 1;
         for (parent, name) in names {
@@ -435,7 +437,7 @@ impl Memory {
         }
     }
 
-    /// Forgets everything, and what is being asked now.
+    /// Drops everything, and outdates all answers in flight.
     pub fn clear(&mut self) {
         self.clock += 1;
         self.cleared = self.clock;
@@ -555,7 +557,7 @@ mod tests {
         memory.learn_attr(asked, &attr(FILE), at(400));
         assert_eq!(memory.name(DIR, &name("file"), at(1)), None);
         assert_eq!(memory.attr(FILE, at(1)), None);
-        // Another inode's answer is not concerned; a clear concerns all.
+        // An answer about another inode is not affected, but a clear affects all.
         memory.learn_attr(asked, &attr(InodeId(3)), at(400));
         assert!(memory.attr(InodeId(3), at(1)).is_some());
         memory.clear();
@@ -580,7 +582,7 @@ mod tests {
         Told { directory: attr(directory), name: name.clone(), leads_to, empty }
     }
 
-    /// A change of this name under way.
+    /// Begins a change of this name.
     fn change(memory: &mut Memory, directory: InodeId, name: &Name) -> (Concerned, Asked) {
         let mut concerned = Concerned { inodes: Vec::new(), names: vec![(directory, name.clone())] };
         memory.change_begins(&mut concerned);
@@ -588,7 +590,7 @@ mod tests {
         (concerned, asked)
     }
 
-    /// Makes `NEW` in `DIR`, and is told that it is empty.
+    /// The directory that the tests create in `DIR`, and that the leader reports as empty.
     const NEW: InodeId = InodeId(5);
     fn make_directory(memory: &mut Memory) {
         let (concerned, asked) = change(memory, DIR, &name("new"));
@@ -622,7 +624,7 @@ mod tests {
         memory.change_told(&concerned, &[NEW], asked, &[told(NEW, &name("a"), Some(attr(FILE)), false)], at(400));
         assert_eq!(memory.name(NEW, &name("a"), at(1)), Some(Some(&attr(FILE))));
         assert_eq!(memory.name(NEW, &name("b"), at(1)), Some(None));
-        // A change of which nothing was told.
+        // The reply to this change reports no entries.
         let (concerned, _) = change(&mut memory, NEW, &name("c"));
         memory.forget_own(&[NEW], &concerned.names);
         memory.change_ended(&concerned);
@@ -639,13 +641,13 @@ mod tests {
         let mut memory = Memory::new();
         make_directory(&mut memory);
         let (concerned, asked) = change(&mut memory, NEW, &name("a"));
-        // Somebody else changes the directory before or after the answer was made; nobody knows.
+        // Another client changes the directory, either before or after the leader made the answer.
         memory.forget(&[NEW]);
         memory.change_told(&concerned, &[NEW], asked, &[told(NEW, &name("a"), Some(attr(FILE)), false)], at(400));
         assert_eq!(memory.name(NEW, &name("a"), at(1)), None);
         assert_eq!(memory.name(NEW, &name("b"), at(1)), None);
         assert_eq!(memory.attr(NEW, at(1)), None);
-        // Two of our own at a time: the one that is answered first may be the later one.
+        // Of two concurrent changes by this client, the later one may be answered first.
         let mut memory = Memory::new();
         make_directory(&mut memory);
         let (first, asked_first) = change(&mut memory, NEW, &name("a"));
@@ -656,7 +658,7 @@ mod tests {
         assert_eq!(memory.name(NEW, &name("a"), at(1)), None);
         assert_eq!(memory.name(NEW, &name("c"), at(1)), None);
         assert_eq!(memory.attr(NEW, at(1)), None);
-        // Nothing of what was dropped for want of room is taken for absent.
+        // Names that were evicted must not count as absent.
         let mut memory = Memory::new();
         make_directory(&mut memory);
         let (concerned, asked) = change(&mut memory, NEW, &name("a"));
@@ -682,7 +684,7 @@ mod tests {
         memory.learn_attr(asked, &attr(DIR), at(400));
         assert_eq!(memory.name(DIR, &name("new"), at(2)), None);
         assert_eq!(memory.attr(DIR, at(2)), None);
-        // A change that names nothing in the directory may have changed any of it.
+        // A change that lists no name in the directory may have changed any of its names.
         memory.forget_own(&[DIR], &[(FILE, name("elsewhere"))]);
         assert_eq!(memory.name(DIR, &name("file"), at(2)), None);
         assert_eq!(memory.entries, 1);
@@ -710,7 +712,7 @@ mod tests {
         assert!(memory.name(DIR, &other, at(1)).is_some(), "of other names all is believed");
         memory.change_ended(&first);
         assert!(memory.name(DIR, &other, at(1)).is_some());
-        // What is learned meanwhile may be of before the second change.
+        // An answer that arrives meanwhile may be older than the second change.
         learn(&mut memory);
         assert!(memory.attr(DIR, at(1)).is_some());
         assert_eq!((memory.name(DIR, &file, at(1)), memory.attr(FILE, at(1))), (None, None));

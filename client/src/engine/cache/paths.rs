@@ -22,7 +22,7 @@ impl Client {
         }
     }
 
-    /// Snapshots appear and disappear without a change of the inodes that a client watches, so they are left out.
+    /// Snapshots appear and disappear without an invalidation of any cached inode, so their paths are not cached.
     pub fn may_cache_path(&self, names: &[Name]) -> bool {
         let is_snapshot = names.first().is_some_and(|name| name.as_bytes() == SnapshotId::DIRECTORY.as_bytes());
         self.watch.caches_paths() && !is_snapshot

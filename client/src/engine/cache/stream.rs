@@ -1,4 +1,4 @@
-//! The watch stream, on which the leader invalidates the cache and recalls delegations.
+//! The invalidation stream, on which the leader invalidates the cache and recalls delegations.
 
 use std::sync::{Arc, Weak};
 
@@ -28,7 +28,7 @@ pub(super) async fn keep_watching(
             () = stopped.cancelled() => return,
             () = watch.wanted.notified() => {}
         }
-        // Not held while the stream lives: that would keep the client from being dropped.
+        // Holding the client while the stream lives would keep it from being dropped.
         let session = match client.upgrade() {
             Some(client) => client.sessions.current(),
             None => return,
@@ -40,9 +40,9 @@ pub(super) async fn keep_watching(
             };
             debug!(session = %session.id(), ?ended, "the cache invalidation stream ended");
             watch.over();
-            // The next stream begins with nothing that it would have to be told of.
+            // The next stream starts without cache registrations, so the kernel must cache nothing.
             watch.lent.take_all_back().await;
-            // Without one the leader cannot ask this client for anything, to store what it has done for one.
+            // Without a stream, the leader cannot ask this client for anything, such as a flush.
             watch.wanted.notify_one();
         }
         tokio::select! {
@@ -52,7 +52,7 @@ pub(super) async fn keep_watching(
     }
 }
 
-/// Takes invalidations until the stream ends for whatever reason.
+/// Handles invalidations until the stream ends.
 async fn watch_once(client: &Weak<Client>, group: &Group, watch: &Watch, session: SessionId) -> Result<(), RpcError> {
     let (leader, connection) = group.leader_connection().await?;
     let opened = tokio::time::timeout(ATTEMPT, open(&connection, session)).await;
@@ -61,7 +61,7 @@ async fn watch_once(client: &Weak<Client>, group: &Group, watch: &Watch, session
     *watch.life.lock() = Some(life);
     tokio::select! {
         ended = hear(client, watch, session, &mut send, &mut recv) => ended,
-        // A dead leader's stream says nothing, not even that it has ended.
+        // A dead leader's stream stays silent, and does not even report its end.
         next = group.other_leader(leader) => {
             debug!(next, "the leader has changed");
             Ok(())

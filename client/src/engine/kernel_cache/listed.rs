@@ -11,18 +11,18 @@ use dfs_rpc::Moment;
 
 use super::note;
 
-/// Look-ups by which a program shows that it looks. Until then each name of a listing is looked up by itself.
+/// Listed names get a TTL after this many look-ups. Until then, the kernel looks up each name of a listing separately.
 const LOOKS: u32 = 16;
 
-/// Without a look-up or another listing for so long nobody looks any more.
+/// After this long without a look-up or another listing, the client assumes that the program has finished.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// After a name was removed from this mount, or somebody had to wait.
+/// How long listed names get no TTL after this mount has removed a name, or a change had to wait.
 const REST: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct Listed {
-    /// Directories, and until when names in them are believed.
+    /// For each directory, when the kernel's cached names in it expire.
     lent: HashMap<InodeId, Moment>,
     looks: u32,
     looked_at: Option<Moment>,
@@ -30,7 +30,7 @@ pub(super) struct Listed {
 }
 
 impl Listed {
-    /// Some name was looked up, and leads somewhere.
+    /// Counts a successful look-up.
     pub fn looked_up(&mut self, now: Moment) {
         if !self.looking(now) {
             self.looks = 0;
@@ -39,7 +39,7 @@ impl Listed {
         self.looked_at = Some(now);
     }
 
-    /// Names in the directory are listed. Whether they are lent until `end`.
+    /// Records a listing of the directory. Returns whether the kernel may cache its names until `end`.
     pub fn listed(&mut self, directory: InodeId, now: Moment, end: Moment) -> bool {
         let lends = self.looks >= LOOKS
             && self.looking(now)
@@ -51,20 +51,20 @@ impl Listed {
         lends
     }
 
-    /// Names in these directories are about to be removed from this mount: until when any of them is believed.
+    /// Call before this mount removes names in these directories. Returns when the last cached name in them expires.
     pub fn take_for_removal(&mut self, directories: impl Iterator<Item = InodeId>, now: Moment) -> Option<Moment> {
         self.rests_until = Some(now + REST);
         self.lent_until(directories, now)
     }
 
-    /// As `take_for_removal`, for somebody else's changes of whatever kind.
+    /// As `take_for_removal`, for any change by another client.
     pub fn take_for_others(&mut self, directories: &[InodeId], now: Moment) -> Option<Moment> {
         let last = self.lent_until(directories.iter().copied(), now)?;
         self.rests_until = Some(now + REST);
         Some(last)
     }
 
-    /// Until when any name is believed.
+    /// When the last cached name expires.
     pub fn last(&self) -> Option<Moment> {
         self.lent.values().copied().max()
     }

@@ -9,17 +9,17 @@ use std::time::Duration;
 use dfs_proto::{InodeId, Name};
 use dfs_rpc::Moment;
 
-/// Look-ups within a second after which a name is lent. A program that makes, lists and removes a directory needs
-/// fewer.
+/// A name gets a TTL after this many look-ups within a second. A program that creates, lists and removes a directory
+/// needs fewer.
 const OFTEN: u32 = 16;
 
-/// Without a look-up for so long nobody walks there any more.
+/// After this long without a look-up, a directory no longer counts as frequently traversed.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// After somebody had to wait.
+/// How long these names get no TTL after a change had to wait.
 const REST: Duration = Duration::from_secs(5);
 
-/// Directories that are counted at one time.
+/// The most directories that are tracked at one time.
 const WALKED_MAX: usize = 256;
 
 #[derive(Default)]
@@ -33,7 +33,7 @@ struct Walk {
     parent: InodeId,
     name: Name,
     looked_up: u32,
-    /// When the counting began or, once it is lent, when it was looked up last.
+    /// When the count began or, once the name has a TTL, when it was last looked up.
     since: Moment,
     lent_until: Moment,
 }
@@ -45,7 +45,7 @@ impl Walk {
 }
 
 impl Walked {
-    /// The name was looked up and leads to this directory. Whether it is lent until `end`.
+    /// Records a look-up that found this directory. Returns whether the kernel may cache the name until `end`.
     pub fn looked_up(&mut self, parent: InodeId, name: &Name, directory: InodeId, now: Moment, end: Moment) -> bool {
         if self.directories.len() >= WALKED_MAX && !self.directories.contains_key(&directory) {
             self.directories.retain(|_, walk| walk.lent_until > now || now.since(walk.since) < PAUSE);
@@ -55,7 +55,7 @@ impl Walked {
         }
         let walk = self.directories.entry(directory).or_insert_with(|| Walk::new(parent, name, now));
         if (walk.parent, &walk.name) != (parent, name) {
-            // By its old name it may be believed still.
+            // The kernel may still cache the directory under its old name.
             if walk.lent_until > now {
                 return false;
             }
@@ -75,12 +75,12 @@ impl Walked {
         lends
     }
 
-    /// Whether the name of this directory is looked up all the time.
+    /// Whether the name of this directory is looked up frequently.
     pub fn is_walked(&self, directory: InodeId, now: Moment) -> bool {
         self.directories.get(&directory).is_some_and(|walk| walk.looked_up > OFTEN && now.since(walk.since) < PAUSE)
     }
 
-    /// Names are about to change: until when one of them is believed.
+    /// Call before these names change. Returns when the last of them expires in the kernel.
     pub fn take(&mut self, names: &[(InodeId, Name)], now: Moment) -> Option<Moment> {
         self.rest(now, |_, walk| names.iter().any(|(parent, name)| *parent == walk.parent && *name == walk.name))
     }
@@ -90,7 +90,7 @@ impl Walked {
         self.rest(now, |directory, walk| parents.contains(&walk.parent) || moved.contains(directory))
     }
 
-    /// Until when any name is believed.
+    /// When the last cached name expires.
     pub fn last(&self) -> Option<Moment> {
         self.directories.values().map(|walk| walk.lent_until).max()
     }
@@ -139,7 +139,7 @@ mod tests {
         assert!(!walked.is_walked(InodeId(3), start));
         lent(&mut walked, "dir", DIR, start);
         assert!(walked.is_walked(DIR, start) && !walked.is_walked(DIR, start + PAUSE));
-        // The kernel asks again only when it is over.
+        // The kernel repeats the look-up only after the TTL has expired.
         let times = (1..20).map(|nth| start + nth * TERM);
         assert!(times.into_iter().all(|now| look_up(&mut walked, "dir", DIR, now)));
         assert!(!look_up(&mut walked, "dir", DIR, start + 20 * TERM + PAUSE), "nobody walks there any more");

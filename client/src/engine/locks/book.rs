@@ -14,25 +14,26 @@ use crate::recorder::{Fact, Recorded, Recorder};
 use crate::rights::delegations::Usage;
 use crate::turn::TURN;
 
-/// Locks taken in a short time after which a delegation is worth while. It costs hardly more than a lock, but others wait
-/// for it.
+/// The client asks for a delegation after this many locks in a short time. It costs hardly more than a lock, but other
+/// clients must wait for its return.
 const LOCKS_MIN: u32 = 4;
 /// A turn costs as many commits as one lock without a delegation.
 const TURN_LOCKS_MIN: u32 = 2;
 /// Both the delegation and the file's token change hands.
 pub(super) const LOCK_TURN: Duration = TURN.saturating_mul(2);
 
-/// A file with more locks is left to the cluster: whoever wants a lock on it waits until all of them are handed over.
+/// The leader manages a file with more locks, because another client's lock request would wait until all of them are
+/// handed over.
 const HELD_MAX: usize = 64;
 
 pub(crate) struct Book {
-    /// The locks of this session are in the book.
+    /// The session whose locks this table holds.
     session: SessionId,
     held: Vec<Held>,
     heat: Heat,
     /// The file is locked often enough.
     hot: bool,
-    /// Of some change it is not known whether the cluster has made it.
+    /// The outcome of some change at the leader is unknown.
     doubtful: bool,
     used: Instant,
     /// The locks that the leader has granted since the file was last idle.
@@ -101,7 +102,7 @@ impl Book {
         self.doubtful = true;
     }
 
-    /// To be called before anything is done in a session: with an older one its locks are gone.
+    /// Call before each operation in a session. If the table belongs to an older session, its locks are gone.
     pub fn enter(&mut self, session: SessionId, now: Instant) {
         self.used = now;
 
@@ -125,18 +126,18 @@ impl Book {
         self.held.len() >= HELD_MAX
     }
 
-    /// Not used since then, and without anything that has to be known later.
+    /// Whether the table is unused since `since`, and holds nothing that is needed later.
     pub fn is_idle(&self, since: Instant) -> bool {
         self.used <= since && self.held.is_empty()
     }
 
-    /// Whether the delegation is to be asked for before the next lock.
+    /// Whether to ask for the delegation before the next lock.
     pub fn wants_delegation(&self) -> bool {
         self.hot && !self.is_full() && !self.doubtful
     }
 
-    /// A change that was asked for has failed. If it may have been made even so, what is held here may exclude each other, and
-    /// could not be given back.
+    /// Records a failed request. If the leader may have applied it anyway, the locks in this table may conflict with
+    /// each other, and could not be returned.
     pub fn doubt_after(&mut self, error: &Error) {
         self.doubtful |= error.kind.retryable();
     }
@@ -169,7 +170,7 @@ impl Book {
         locks::in_the_way(&self.held, self.session, claim).next().map(|held| held.claim)
     }
 
-    /// The owner has the lock, from this book if it `is_local` and otherwise from the leader.
+    /// Records a granted lock. This table granted it if `is_local`, and otherwise the leader.
     pub fn locked(&mut self, claim: LockClaim, is_local: bool, now: Instant) {
         if now >= self.used + LOCK_TURN {
             // The request has waited for the turns of other sessions, and so would the next ones.

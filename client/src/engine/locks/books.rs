@@ -14,7 +14,7 @@ use crate::engine::client::Client;
 use crate::recorder::Recorder;
 use crate::rights::delegations::Kind;
 
-/// A book without locks is forgotten after this time.
+/// A lock table without locks is dropped after this time.
 const KEPT: Duration = Duration::from_secs(5);
 
 /// Locked while a lock or the delegation comes or goes.
@@ -52,10 +52,10 @@ impl Books {
     pub fn close_idle(&self, client: &Client) {
         let Some(since) = Instant::now().checked_sub(KEPT) else { return };
         let mut books = self.books.lock();
-        // Read under the lock of the table, so that no book in it is of a later session.
+        // Read this under the map's lock, so that no lock table in the map belongs to a later session.
         let current = client.sessions.current().map(|session| session.id());
         books.retain(|inode, shared| {
-            // A caller gets a reference only under the lock of the table.
+            // A caller gets a reference only under the map's lock.
             let Some(book) = shared.try_lock().ok().filter(|_| Arc::strong_count(shared) == 1) else { return true };
             // The call that asked for the delegation may have been cancelled before it took its lock.
             client.rights.with(|table| table.set_in_use(Kind::Locks, *inode, !book.is_empty()));

@@ -19,10 +19,11 @@ use crate::rights::Return;
 use crate::rights::delegations::{Kind, Usage};
 use crate::turn::Turn;
 
-/// Delegations at one time.
+/// The most lock delegations at one time.
 const DELEGATIONS_MAX: usize = 1024;
 
-/// Whether the book grants the file's locks. That holds until the return has replicated them, for which it locks the book.
+/// Whether the local lock table grants the file's locks. It does so until the return has replicated them, for which the
+/// return locks the table.
 pub(crate) fn decides(client: &Client, inode: InodeId, book: &Book) -> bool {
     client.rights.with(|table| table.has_held(Kind::Locks, inode, book.session()))
 }
@@ -36,7 +37,7 @@ pub(crate) fn is_due(client: &Arc<Client>, inode: InodeId, book: &Book) -> bool 
         .with(|table| table.is_returning(Kind::Locks, inode) || book.is_full() && table.has(Kind::Locks, inode))
 }
 
-/// The caller must not have the book locked.
+/// The caller must not have the file's lock table locked.
 pub(crate) async fn give_back(client: &Arc<Client>, inode: InodeId) -> Result<()> {
     client.deadline().bound("returning the file's lock delegation", rights::give_back(client, Kind::Locks, inode)).await
 }
@@ -77,7 +78,7 @@ pub(crate) async fn ask(
     book.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))
 }
 
-/// The book has granted a lock.
+/// Records that the local lock table has granted a lock.
 pub(crate) fn locked(client: &Client, inode: InodeId) {
     client.rights.with(|table| {
         table.used(Kind::Locks, inode, Instant::now());
@@ -107,7 +108,7 @@ pub(crate) fn prolong_turns(client: &Client) {
 /// Returns all lock delegations, and lists the locks that the session then has.
 pub(crate) async fn save(client: &Arc<Client>) -> Result<Vec<(InodeId, SavedBook)>> {
     let saved = client.locks.all().into_iter().map(|(inode, book)| async move {
-        // A request that is in flight has the book locked.
+        // A request that is in flight has the lock table locked.
         drop(book.lock().await);
         give_back(client, inode).await?;
         Ok::<_, Error>((inode, book.lock().await.save()))
@@ -129,7 +130,7 @@ impl Steps for LockReturn {
     /// The next holder of a lock has to find what was written under the earlier ones.
     async fn store(&self, client: &Arc<Client>, session: &Arc<Session>) -> Result<()> {
         let Some(file) = client.files.get(self.inode) else { return Ok(()) };
-        // After an expiry the flush waits for the replay, which waits for the book.
+        // After an expiry the flush waits for the replay, which waits for the lock table.
         let flush = client.flush(&file, Deadline::after(client.options.op_deadline));
         match session.expired.run_until_cancelled(flush).await {
             None => Err(session_lost()),

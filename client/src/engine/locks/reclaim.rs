@@ -38,7 +38,7 @@ pub trait LockOwners: Send + Sync {
 pub(crate) struct Reclaim {
     from: SessionId,
     owners: Arc<dyn LockOwners>,
-    /// The table does not forget a book while it is here.
+    /// The client does not drop a lock table while it is listed here.
     books: Vec<(InodeId, SharedBook)>,
 }
 

@@ -42,7 +42,8 @@ pub(crate) struct Reporter {
     introduced: AtomicU64,
 }
 
-/// The leader cannot ask a client without a watch stream, so that reports its own process at a session's first lock.
+/// The leader cannot ask a client that has no invalidation stream, so such a client reports its own process at a
+/// session's first lock.
 pub(crate) fn introduce(client: &Arc<Client>, session: SessionId) {
     if !client.options.remember && client.locks.reporter.introduced.swap(session.0, Ordering::Relaxed) != session.0 {
         send_soon(client, session, None);
@@ -77,7 +78,7 @@ async fn compose(client: &Client, session: SessionId, only: Option<InodeId>) -> 
             && let Ok(book) = timeout_at(until, book.lock()).await
             && book.session() == session
         {
-            // After a hand-over, only the book knows the process.
+            // After a hand-over, only the lock table knows the process.
             owners.extend(book.held().map(|claim| ((inode, claim.owner), (claim.process, None))));
             if decides(client, inode, &book) {
                 listed += book.held().count().max(1);

@@ -35,7 +35,7 @@ const PROMPT_REPORTS_MAX: u32 = 8;
 #[derive(Default)]
 pub(crate) struct Activity {
     state: Mutex<State>,
-    /// Held while the leader is told that changes begin.
+    /// Held while the client tells the leader that changes are beginning.
     waking: tokio::sync::Mutex<()>,
 }
 

@@ -1,5 +1,7 @@
 //! Opens files ahead: when a program opens the files of a directory in turn, the reply also opens the next ones. The
 //! leader counts them as open, so the client closes those that are not used in time.
+//!
+//! A *run* is such a series of opens in one directory, and a *walk* continues across directories.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,28 +20,29 @@ use crate::error::{Result, unexpected_answer};
 use crate::inode::state::FileState;
 use crate::mode::OpenMode;
 
-/// A file that was opened ahead is closed after so long. If it loses its name meanwhile it is kept for so much longer.
+/// A file that was opened ahead is closed after this long. If it is unlinked meanwhile, its deletion is delayed by as
+/// much.
 const KEPT: Duration = Duration::from_secs(1);
 
-/// Files kept at one time: about a kilobyte each.
+/// The most files that are open ahead at one time. Each takes about a kilobyte.
 const KEPT_MAX: usize = 2048;
 
-/// The first time that files of a directory are opened ahead; then twice as many each time, as long as they are wanted.
+/// The number of files that are first opened ahead in a directory. It doubles each time while the program uses them.
 const FIRST: usize = 4;
 
-/// Of files opened ahead longer ago than this many, half are forgotten.
+/// A walk's counts are halved when it has opened more files than this, so that recent opens weigh more.
 const WALK_MAX: usize = 128;
 
-/// How often a directory whose files were not wanted is left alone before it is tried again.
+/// After a directory's files went unused, this many opens pass before the client opens ahead there again.
 const REST: u32 = 64;
 
-/// A larger directory is not looked through for what may be wanted next.
+/// The client does not search a larger directory for files to open ahead.
 const DIRECTORY_MAX: usize = 4096;
 
-/// Directories in which files were opened; beyond that all begin anew.
+/// The most directories with a run. Beyond this number, all runs are reset.
 const RUNS_MAX: usize = 256;
 
-/// Files of which the directory is known; beyond that all are forgotten. About 2 MiB.
+/// The most files whose directory is recorded, about 2 MiB. Beyond this number, the table is cleared.
 const PARENTS_MAX: usize = 64 << 10;
 
 #[derive(Default)]
@@ -48,7 +51,7 @@ pub(crate) struct OpenedAhead(Mutex<State>);
 #[derive(Default)]
 struct State {
     kept: HashMap<InodeId, Kept>,
-    /// Where a file has been found. Only a guess of what is wanted next comes of it.
+    /// The directory in which each file was found. It serves only to predict the next opens.
     parents: HashMap<InodeId, InodeId>,
     /// By directory.
     runs: HashMap<InodeId, Run>,
@@ -61,38 +64,38 @@ struct Kept {
     directory: InodeId,
     until: Moment,
     wanted: bool,
-    /// Asked for while those before it were wanted one by one, and not with one that was missed.
+    /// The file was opened in the background while earlier ones were being used, and not together with a miss.
     on_the_way: bool,
 }
 
-/// One file after the other is opened in a directory.
+/// The state of sequential opens in one directory.
 #[derive(Default)]
 struct Run {
-    /// Opened ahead with the last question, and how many of any have been wanted since.
+    /// The number of files that the last request opened ahead. `wanted` counts the files used since then.
     opened: usize,
     wanted: usize,
     rest: u32,
 }
 
-/// How it went lately, in whatever directories.
+/// How many of the files that were recently opened ahead were used, over all directories.
 #[derive(Default)]
 struct Walk {
     opened: usize,
     wanted: usize,
-    /// Opened ahead with the last question of a walk; 0 if none goes on.
+    /// The number of files that the walk's last request opened ahead, or 0 if there is no walk.
     last: usize,
-    /// How many were wanted since then.
+    /// The number of files used since that request.
     since: usize,
-    /// Somebody asks for what follows.
+    /// Whether a request for the next files is in flight.
     is_asked: bool,
 }
 
-/// What to open with a file that is wanted.
+/// Which files to open together with a requested file.
 #[derive(PartialEq, Eq, Debug)]
 struct Next {
     directory: InodeId,
     count: usize,
-    /// Not only there, but also where somebody comes who goes through a whole tree.
+    /// Whether to include files outside the directory that a walk of the whole tree would reach.
     beyond: bool,
 }
 
@@ -104,15 +107,15 @@ impl Walk {
         self.opened += count;
     }
 
-    /// How many to open ahead if somebody opens all files of one directory after the other: then the first file of the
-    /// next is not alone, and few directories have as many as one question can name.
+    /// How many files to open ahead if a program opens all files of one directory after another. The first file of the
+    /// next directory then also brings others, because few directories have enough files to fill a request.
     fn next(&mut self) -> Option<usize> {
         let goes_on = self.opened >= 2 * FIRST && self.wanted * 4 >= self.opened * 3;
         self.last = if goes_on { (2 * self.last).clamp(2 * FIRST, OPEN_AHEAD_MAX) } else { 0 };
         goes_on.then_some(self.last)
     }
 
-    /// How many more to open at once, so that they are here before those of the last question are used up.
+    /// How many more files to open now, so that they arrive before those of the last request are used up.
     fn due(&mut self) -> Option<usize> {
         let is_due = !self.is_asked && self.last > 0 && 2 * self.since >= self.last;
         if is_due {
@@ -123,7 +126,7 @@ impl Walk {
 }
 
 impl Run {
-    /// How many to open with the next file that was not.
+    /// How many files to open ahead at the next miss.
     fn next(&mut self) -> usize {
         if self.rest > 0 {
             self.rest -= 1;
@@ -140,7 +143,7 @@ impl Run {
 }
 
 impl OpenedAhead {
-    /// A file was seen in a directory.
+    /// Records the directory in which a file was found.
     fn found(&self, directory: InodeId, inode: InodeId) {
         let parents = &mut self.0.lock().parents;
         if parents.len() >= PARENTS_MAX && !parents.contains_key(&inode) {
@@ -149,8 +152,8 @@ impl OpenedAhead {
         parents.insert(inode, directory);
     }
 
-    /// A file is about to be opened that was not opened ahead: where it is, and how many more to open there. Nothing of
-    /// the first file of a directory, unless others were just gone through, and of one whose files were not wanted.
+    /// Handles the open of a file that was not opened ahead. Returns its directory and how many more files to open.
+    /// Returns `None` for the first file of a directory outside a walk, and in a directory whose files went unused.
     fn missed(&self, inode: InodeId) -> Option<Next> {
         let State { kept, parents, runs, walk } = &mut *self.0.lock();
         let directory = *parents.get(&inode)?;
@@ -158,7 +161,7 @@ impl OpenedAhead {
             runs.clear();
         }
         let room = KEPT_MAX.saturating_sub(kept.len());
-        // Whoever reads here and there in one directory is not on a walk, though another program may be.
+        // Random opens in one directory are not part of a walk, although another program may be on one.
         let rests = runs.get(&directory).is_some_and(|run| run.rest > 0);
         let of_walk = if rests { None } else { walk.next() };
         let of_run = match runs.get_mut(&directory) {
@@ -172,7 +175,7 @@ impl OpenedAhead {
         Some(Next { directory, count, beyond: of_walk.is_some() }).filter(|next| next.count > 0)
     }
 
-    /// The file was opened ahead, and wanted: what to open now, if somebody is on a walk and few are left.
+    /// Handles the use of a file that was opened ahead. Returns what to open now, if a walk is running out of files.
     fn due(&self, inode: InodeId) -> Option<Next> {
         let State { kept, parents, walk, .. } = &mut *self.0.lock();
         let directory = *parents.get(&inode)?;
@@ -181,7 +184,7 @@ impl OpenedAhead {
         count.map(|count| Next { directory, count, beyond: true })
     }
 
-    /// What was `due` has been asked for. A walk on which nothing came of it is over.
+    /// Records the end of the request that `due` called for. The walk ends if the request found no files.
     fn asked(&self, found: bool) {
         let walk = &mut self.0.lock().walk;
         walk.is_asked = false;
@@ -202,8 +205,8 @@ impl OpenedAhead {
         }
     }
 
-    /// What was opened ahead for this caller. It stays: it may be wanted again, and who takes it is not counted as
-    /// having it open yet.
+    /// The file, if it was opened ahead for this caller. The entry stays, because the file may be opened again, and
+    /// because the caller does not count as having it open yet.
     fn get(&self, inode: InodeId, caller: &Caller, session: SessionId, now: Moment) -> Option<OpenedFile> {
         let State { kept, runs, walk, .. } = &mut *self.0.lock();
         let found = kept.get_mut(&inode)?;
@@ -212,7 +215,8 @@ impl OpenedAhead {
         }
         if !std::mem::replace(&mut found.wanted, true) {
             if found.on_the_way {
-                // Not before: the last ones of a walk are never wanted, and that says nothing of the next.
+                // Count the file only now. The last files of a walk are never used, which says nothing about the next
+                // walk.
                 walk.opened(1);
             }
             walk.wanted += 1;
@@ -238,7 +242,7 @@ impl OpenedAhead {
         inodes.iter().copied().filter(|inode| kept.remove(inode).is_some()).collect()
     }
 
-    /// Forgets those whose time is over.
+    /// Removes those of these files that have expired, and returns them.
     fn end(&self, inodes: &[InodeId], now: Moment) -> Vec<InodeId> {
         let kept = &mut self.0.lock().kept;
         let over = |inode: &&InodeId| kept.get(inode).is_some_and(|kept| kept.until <= now);
@@ -249,7 +253,7 @@ impl OpenedAhead {
 }
 
 impl Client {
-    /// What a name in a directory leads to has been told.
+    /// Records an entry that a look-up or a listing has returned.
     pub(crate) fn found(&self, directory: InodeId, attr: &Attr) {
         if attr.kind == FileKind::File {
             self.ahead.found(directory, attr.inode);
@@ -258,7 +262,7 @@ impl Client {
 
     /// A handle on a file that was opened ahead or earlier, if the leader would answer now what it answered then.
     pub(crate) fn open_from_ahead(self: &Arc<Self>, caller: &Caller, inode: InodeId, mode: OpenMode) -> Option<Handle> {
-        // The leader is not told that it is closed while this lives.
+        // While this guard lives, the client does not report the file as closed.
         let _opening = self.try_opening(inode)?;
         let session = self.sessions.current()?;
         let now = Moment::now();
@@ -292,7 +296,7 @@ impl Client {
         Some(grant)
     }
 
-    /// Opens a file for reading, and those with it that are probably wanted next.
+    /// Opens a file for reading, together with those that the program will probably open next.
     pub(crate) async fn open_with_next(self: &Arc<Self>, caller: &Caller, inode: InodeId) -> Result<OpenedFile> {
         let Some(directory) = self.ahead.0.lock().parents.get(&inode).copied() else {
             return self.open_alone(caller, inode).await;
@@ -311,7 +315,7 @@ impl Client {
         // The files of a scan say nothing about the order in which the program reads.
         others.retain(|other| in_order.contains(&other.attr.inode));
         self.keep_open(caller, directory, others, false);
-        // What the leader has noted and did not give is closed again by this.
+        // This closes the files that the leader has recorded as open but did not return.
         drop(opening);
         Ok(opened)
     }
@@ -353,20 +357,22 @@ impl Client {
         }
     }
 
-    /// Opens what probably comes behind a file that is open. Returns whether there was anything that could be had.
+    /// Opens the files that probably follow an open file. Returns whether it got any.
     async fn open_behind(self: &Arc<Self>, caller: &Caller, inode: InodeId, next: Next) -> bool {
         let directory = next.directory;
         let next = self.next_files(inode, next).into_iter();
         let opening: Vec<_> = next.filter_map(|inode| self.try_opening(inode)).collect();
         let Some(_opening) = self.try_opening(inode).filter(|_| !opening.is_empty()) else { return false };
-        // The open one is asked for once more: what is wrong with one of the others must not be in the way of the rest.
+        // The request names the open file again as its main file, so that an error with one of the others does not fail
+        // the rest.
         let Ok((_, others)) = self.open_together(caller, inode, &opening).await else { return false };
         let found = !others.is_empty();
         self.keep_open(caller, directory, others, true);
         found
     }
 
-    /// Has the leader open a file for reading, and others with it; those of them that can be had.
+    /// Asks the leader to open a file for reading together with others. The result has those of the others that it
+    /// could open.
     async fn open_together(
         self: &Arc<Self>,
         caller: &Caller,
@@ -384,7 +390,7 @@ impl Client {
         }
     }
 
-    /// Keeps files that the leader has opened for whoever may want them soon.
+    /// Keeps files that the leader has opened, for a program that may need them soon.
     fn keep_open(self: &Arc<Self>, caller: &Caller, directory: InodeId, files: Vec<OpenedFile>, on_the_way: bool) {
         let inodes: Vec<InodeId> = files.iter().map(|file| file.attr.inode).collect();
         self.ahead.keep(directory, caller, files, Moment::now() + KEPT, on_the_way);
@@ -408,8 +414,8 @@ impl Client {
         }
     }
 
-    /// Files that are known and not open here, those first that were made next after this one: most programs go through
-    /// a directory, and through a tree, in the order in which it was filled.
+    /// Known files that are not open here, beginning with those that were created next after this one. Most programs
+    /// traverse a directory or a tree in the order in which it was filled.
     fn next_files(&self, inode: InodeId, Next { directory, count, beyond }: Next) -> Vec<InodeId> {
         let mut next = match self.private.holds(directory) {
             true => self.private.files_in(directory, DIRECTORY_MAX),
@@ -418,7 +424,7 @@ impl Client {
         next.retain(|other| *other > inode);
         next.sort_unstable();
         if beyond {
-            // A tree that is copied or unpacked gets its numbers in a row, with some for directories among them.
+            // A tree that is copied or unpacked gets consecutive inode numbers, some of which belong to directories.
             let numbers = (inode.0 + 1..).take(2 * count).map(InodeId);
             let is_file = |inode: InodeId| self.private.attr(inode).is_some_and(|attr| attr.kind == FileKind::File);
             let files = numbers.filter(|other| self.watch.knows_file(*other) || is_file(*other));
@@ -467,7 +473,7 @@ mod tests {
             assert_eq!(directory, DIR);
             ahead.keep(DIR, &Caller::ROOT, (next + 1..=next + count as u64).map(file).collect(), at(1000), false);
             for inode in next + 1..=next + count as u64 {
-                // Again and again counts once.
+                // Repeated opens count once.
                 (0..3).for_each(|_| {
                     assert!(!wanted || ahead.get(InodeId(inode), &Caller::ROOT, SESSION, at(1)).is_some())
                 });
@@ -505,7 +511,7 @@ mod tests {
         let keep = |inodes: std::ops::Range<u64>, on_the_way| {
             ahead.keep(DIR, &Caller::ROOT, inodes.map(file).collect(), at(1000), on_the_way);
         };
-        // Which of them, wanted one after the other, has more opened, and how many.
+        // Uses the files in turn. Returns those that trigger a further request, each with its size.
         let due = |inodes: std::ops::Range<u64>| -> Vec<(u64, usize)> {
             let wanted = inodes.map(InodeId).filter(|inode| {
                 ahead.get(*inode, &Caller::ROOT, SESSION, at(1)).expect("it was opened ahead").attr.inode == *inode

@@ -8,7 +8,7 @@ use dfs_proto::InodeId;
 use dfs_proto::limits::OPEN_AHEAD_MAX;
 use dfs_rpc::Moment;
 
-/// A scan begins after so many opens at the leader, and ends when no file is opened for `GAP`.
+/// A scan begins after this many opens at the leader, and ends when no file is opened for `GAP`.
 const STREAK: usize = 8;
 const GAP: Duration = Duration::from_secs(1);
 

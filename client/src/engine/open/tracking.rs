@@ -21,21 +21,22 @@ use crate::deadline::Deadline;
 use crate::engine::client::Client;
 use crate::error::Result;
 
-/// How long closed inodes collect. A file that loses its name meanwhile is kept for so much longer.
+/// How long the client collects closed inodes for one report. The deletion of a file that is unlinked meanwhile is
+/// delayed by as much.
 const COLLECT: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 pub(crate) struct Holding {
     inodes: Mutex<Inodes>,
-    /// Something was closed.
+    /// Notified when a file is closed.
     closed: Notify,
     /// A file was closed under a quota with little left, which its removal by another client may have to free.
     urgent: Notify,
-    /// A message about closed inodes is answered, or a release has ended.
+    /// Notified when a report of closed inodes is answered, or a release has ended.
     told: Notify,
-    /// The last open of an inode that was under way has ended.
+    /// Notified when the last open of an inode that was in flight has ended.
     opens_ended: Notify,
-    /// One message at a time: an inode that is opened again must not be told as closed after that.
+    /// Allows one report at a time, so that an inode is not reported as closed after it has been reopened.
     pub telling: tokio::sync::Mutex<()>,
     pub(super) readers: Readers,
     pub(super) removed_closes: RemovedCloses,
@@ -53,11 +54,11 @@ impl Default for RemovedCloses {
 
 #[derive(Default)]
 struct Inodes {
-    /// Opens under way.
+    /// The number of opens in flight for each inode.
     opening: HashMap<InodeId, usize>,
-    /// No handle is left, and the leader has not been told.
+    /// The inodes that have no handle left, and that the leader still counts as open.
     closed: BTreeSet<InodeId>,
-    /// Being told.
+    /// The inodes in the report in flight.
     telling: BTreeSet<InodeId>,
     /// The reports of closed files and the announcements of open ones that have begun.
     reports: u64,
@@ -85,7 +86,7 @@ impl Drop for Opening {
             }
         }
         drop(inodes);
-        // If no handle came of it, the leader may have noted one.
+        // The leader may have recorded the open even though no handle resulted.
         if !self.client.holds(self.inode) {
             holding.closed(self.inode);
         }
@@ -109,7 +110,7 @@ impl Drop for Releasing {
 }
 
 impl Holding {
-    /// Whether an open is under way.
+    /// Whether an open is in flight.
     pub fn is_opening(&self, inode: InodeId) -> bool {
         self.inodes.lock().opening.contains_key(&inode)
     }
@@ -163,8 +164,8 @@ impl Holding {
 }
 
 impl Client {
-    /// To be held from before an open is sent until its handle is there. Waits while the leader is being
-    /// told that the inode is closed.
+    /// Returns a guard to hold from before an open is sent until its handle exists. Waits while a report of the inode's
+    /// close is in flight.
     pub(crate) async fn opening(self: &Arc<Self>, inode: InodeId) -> Opening {
         loop {
             let told = self.holding.told.notified();
@@ -213,7 +214,7 @@ impl Client {
         self.holding.is_opening(inode) || self.holds(inode) || self.holding.is_untold(inode)
     }
 
-    /// Starts the task that tells what is closed. Must be called within a tokio runtime.
+    /// Starts the task that reports closed files. Must be called within a tokio runtime.
     pub(crate) fn start_telling(self: &Arc<Self>) {
         let (client, stopped) = (Arc::downgrade(self), self.stopped.clone());
         tokio::spawn(async move { stopped.run_until_cancelled(tell(client)).await });
@@ -244,12 +245,12 @@ impl Client {
                 self.holding.inodes.lock().telling.clear();
                 self.holding.told.notify_waiters();
                 if let Err(failed) = told {
-                    // Told again with the next that closes; a new leader asks for everything anyway.
+                    // The next report includes these again, and a new leader asks for all open files anyway.
                     debug!(error = %failed.error, "failed to report closed files to the leader");
                     self.holding.inodes.lock().closed.extend(page);
                     return;
                 }
-                // One that was found by its name and opened meanwhile, which nothing could keep apart.
+                // An open by name can cross the report, because the client learns its inode only from the reply.
                 let again: Vec<_> = page.into_iter().filter(|inode| self.holds(*inode)).collect();
                 if !again.is_empty() {
                     let request = MetaRequest::Announce { session: session.id(), inodes: again.clone(), last: false };
@@ -262,8 +263,8 @@ impl Client {
         })
     }
 
-    /// A page of closed inodes, which opens wait for from here on. What is open again is left out. Of a file without a
-    /// name nothing is left when the leader has heard this, so what was changed of it before has to be sent first.
+    /// Takes a page of closed inodes, whose opens wait from now on. It leaves out reopened files. It also leaves out
+    /// files with unsent changes, because the report makes the leader delete an unlinked file.
     fn take_closed(&self) -> Vec<InodeId> {
         let mut inodes = self.holding.inodes.lock();
         let (mut page, mut later, mut reopened) = (Vec::new(), Vec::new(), Vec::new());
@@ -291,19 +292,19 @@ impl Client {
         page
     }
 
-    /// Tells a leader that is new what is open here.
+    /// Reports all open files to a new leader.
     pub(crate) fn announce<'a>(self: &'a Arc<Self>, session: &'a Session) -> Boxed<'a, Result<()>> {
         Box::pin(async move {
             let _alone = self.holding.telling.lock().await;
             self.holding.inodes.lock().reports += 1;
-            // Before the handles that another task may be making of them.
+            // Read these before the handles, into which another task may be turning them.
             let mut open = [self.ahead.inodes(), self.cached_opens.inodes()].concat();
             open.extend(self.files.open_inodes());
             {
                 let inodes = self.holding.inodes.lock();
                 open.extend(inodes.opening.keys());
-                // Without a name it would be gone before what was done to it arrives, which would be refused with all that
-                // comes behind.
+                // The leader would otherwise delete an unlinked file before its queued changes arrive, and then refuse
+                // those and all later ones.
                 open.extend(inodes.closed.iter().filter(|inode| self.private.keeps(**inode)));
             }
             open.extend(self.private.replaced());

@@ -107,7 +107,7 @@ impl Client {
                 continue;
             }
             asked.push(key);
-            // In a task of its own: the grant must be taken in even if the caller stops waiting.
+            // Use a separate task, because the client must install the grant even if the caller stops waiting.
             let (client, stopped) = (self.clone(), self.stopped.clone());
             let requesting = tokio::spawn(async move {
                 stopped.run_until_cancelled(client.request_directory(&session, request)).await;

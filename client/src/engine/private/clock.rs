@@ -9,16 +9,16 @@ use crate::clock::now as wall_clock;
 
 #[derive(Default)]
 pub(super) struct Clock {
-    /// What time it was at a moment, in nanoseconds since 1970.
+    /// A moment and the cluster time at that moment, in nanoseconds since 1970.
     known: Option<(Moment, i64)>,
     latest: Timestamp,
 }
 
 impl Clock {
-    /// The leader's clock said `theirs` while it carried out a request that has taken `took` until `now`, when the
-    /// clock of this machine said `ours`.
+    /// Updates the estimate from a reply. The leader's clock read `theirs` during a request that lasted `took` and
+    /// ended at `now`, when this machine's clock read `ours`.
     pub fn learn(&mut self, theirs: Timestamp, took: Duration, now: Moment, ours: Timestamp) {
-        // How much of it the answer was on its way nobody knows. So our own clock counts, as far as it can be right.
+        // The reply's share of the round trip is unknown, so use the local clock, clamped to the possible range.
         let earliest = nanos(theirs);
         let latest = earliest.saturating_add(i64::try_from(took.as_nanos()).unwrap_or(i64::MAX));
         self.known = Some((now, nanos(ours).clamp(earliest, latest)));
@@ -35,7 +35,7 @@ impl Clock {
     }
 }
 
-/// Good until the year 2262.
+/// The result fits until the year 2262.
 fn nanos(time: Timestamp) -> i64 {
     time.secs.saturating_mul(1_000_000_000).saturating_add(i64::from(time.nanos))
 }
@@ -51,10 +51,10 @@ mod tests {
         let mut clock = Clock::default();
         clock.learn(at(1000, 0), 3 * second, now, at(1002, 5));
         assert_eq!(clock.read(now), at(1002, 5));
-        // It does not go by the clock of this machine any more.
+        // The estimate no longer depends on this machine's clock.
         assert_eq!(clock.read(now + 10 * second), at(1012, 5));
 
-        // A clock that is wrong for certain is believed as far as it can be right.
+        // A local clock that is certainly wrong is clamped to the possible range.
         for (ours, known) in [(at(7, 0), at(2000, 0)), (at(9999, 0), at(2003, 0))] {
             let mut clock = Clock::default();
             clock.learn(at(2000, 0), 3 * second, now, ours);

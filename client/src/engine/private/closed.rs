@@ -31,7 +31,8 @@ struct Pending {
 }
 
 impl Client {
-    /// Queues the close of a file in a private directory. `false` if the caller has to commit the file's bytes itself.
+    /// Queues the close of a file in a delegated directory. `false` if the caller has to commit the file's bytes
+    /// itself.
     pub(crate) fn close_privately(&self, file: &FileState) -> bool {
         let clean = file.inner.lock().writes.is_empty();
         clean || self.private.state.write().close(file.inode)
@@ -96,7 +97,7 @@ impl Client {
             let Some(file) = self.writes.dirty_file(close.inode) else { continue };
             let removed = file.inner.lock().removed;
             if removed && !self.private.state.read().changes_after(sending, close.inode) {
-                // The same sequence removes it.
+                // The same batch removes the file.
                 self.discard(&file);
                 continue;
             }

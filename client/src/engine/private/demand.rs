@@ -10,10 +10,11 @@ use dfs_rpc::Moment;
 use super::turns::Turns;
 use crate::rights::delegations::Usage;
 
-/// The client asks after so many changes that the leader had to commit one by one. A delegation costs about four commits.
+/// The client asks after this many changes that the leader had to commit one by one. A delegation costs about four
+/// commits.
 const STREAK: u32 = 8;
 
-/// A directory is contended after other clients have interrupted so many streaks in it.
+/// A directory is contended after other clients have interrupted this many streaks in it.
 const INTERRUPTIONS: u32 = 2;
 
 /// A longer pause between two changes ends a streak.
@@ -23,10 +24,10 @@ const GAP: Duration = Duration::from_secs(1);
 const BACKOFF: [Duration; 5] =
     [Duration::ZERO, Duration::from_secs(1), Duration::from_secs(4), Duration::from_secs(16), Duration::from_secs(64)];
 
-/// Recalls are forgotten so long after their backoff has ended.
+/// Recalls are forgotten this long after their backoff has ended.
 const RECALLS_KEPT: Duration = Duration::from_secs(10);
 
-/// Each change earns one unit and each request costs so many, which limits the cost of requests that gain nothing.
+/// Each change earns one unit and each request costs this many, which limits the cost of requests that gain nothing.
 const REQUEST_COST: u32 = 32;
 const DEBT_MAX: u32 = 64 * REQUEST_COST;
 

@@ -11,8 +11,8 @@ use crate::engine::client::Client;
 use crate::error::{Error, Result, unexpected_answer};
 
 impl Client {
-    /// Waits for numbers, of which there are none. They are asked for in the background, and are still taken in if nobody
-    /// waits any more: the namenode would count them among those that this session has.
+    /// Waits for inode numbers when none are left. A background task requests them and installs them even if the caller
+    /// stops waiting, because the namenode counts them as this session's.
     pub(super) async fn reserve_numbers(self: &Arc<Self>, deadline: Deadline) -> Result<()> {
         let (client, stopped) = (self.clone(), self.stopped.clone());
         let reserving = tokio::spawn(async move {
@@ -28,7 +28,7 @@ impl Client {
         }
     }
 
-    /// Reserves numbers in the background, unless that is being done.
+    /// Reserves inode numbers in the background, unless a reservation is already in progress.
     pub(super) fn reserve_numbers_soon(self: &Arc<Self>) {
         if self.private.reserving.try_lock().is_err() {
             return;

@@ -12,16 +12,16 @@ use dfs_rpc::Moment;
 use crate::inode::dirty::Mark;
 use crate::recorder::{Fact, Recorded, Recorder};
 
-/// Changes that wait to be sent; who makes more waits with them.
+/// The most unsent changes. When the queue is full, further changes wait.
 const QUEUE_MAX: usize = 8192;
 
-/// Changes of which none was sent for longer say that the cluster does not answer: nobody makes more until some are.
+/// If the queue has made no progress for this long, the cluster is not answering, and new changes wait until it does.
 const LATE: Duration = Duration::from_secs(3);
 
-/// About how many bytes of changes are sent at once.
+/// The approximate size of a batch in bytes.
 const SEQUENCE_BYTES: usize = 384 << 10;
 
-/// With less than one of so many steps removing something, little could be left out.
+/// If fewer than one in this many steps is a removal, too few steps could be elided to be worth the work.
 const REMOVALS_FEW: usize = 16;
 
 /// A file was closed with uncommitted bytes. No later step may reach the namenode before them.
@@ -92,11 +92,11 @@ pub(super) struct Queue {
     closes: VecDeque<Close>,
     /// The position of each file's last close.
     last_closes: HashMap<InodeId, u64>,
-    /// How many numbers of inodes they use up.
+    /// How many reserved inode numbers the steps use.
     numbers: u64,
-    /// When something came into the empty queue, or some of it was answered.
+    /// When a change entered the empty queue, or the leader last acknowledged a batch.
     moved: Option<Moment>,
-    /// The position of the last change: they are numbered one after the other.
+    /// The position of the last change. Positions are consecutive.
     last: u64,
     last_step: u64,
     sent: u64,
@@ -119,7 +119,7 @@ impl Queue {
         self.last_step
     }
 
-    /// Up to here the namenode has answered.
+    /// The position up to which the namenode has acknowledged the changes.
     pub fn sent(&self) -> u64 {
         self.sent
     }
@@ -132,7 +132,7 @@ impl Queue {
         self.steps.is_empty()
     }
 
-    /// How many numbers are in use that the namenode takes for unused.
+    /// How many inode numbers the queued steps use. The namenode still counts them as unused.
     pub fn numbers(&self) -> u64 {
         self.numbers
     }
@@ -141,7 +141,7 @@ impl Queue {
         self.steps.iter().take(count).map(|queued| queued.numbers).sum()
     }
 
-    /// Whether more may be done before some of this is answered.
+    /// Whether the queue accepts another change without waiting for an acknowledgement.
     pub fn has_room(&self, now: Moment) -> bool {
         let late = !self.is_empty() && self.moved.is_some_and(|moved| now.since(moved) > LATE);
         !late && self.len() < QUEUE_MAX
@@ -243,7 +243,7 @@ impl Queue {
         self.steps.iter().take_while(|queued| queued.position <= position).count()
     }
 
-    /// Leaves out what has come and gone. Not while something is being sent.
+    /// Elides the steps for inodes that were created and removed again. Must not be called while a batch is in flight.
     pub fn shorten(&mut self) {
         let removes = |queued: &&Queued| matches!(queued.step.op, Op::Unlink { .. } | Op::Rmdir { .. });
         if self.steps.iter().filter(removes).count() > self.len() / REMOVALS_FEW {
@@ -251,8 +251,8 @@ impl Queue {
         }
     }
 
-    /// What to send next so that everything up to this position is sent, which may take younger steps along. It stays until
-    /// it is answered.
+    /// The next batch to send in order to reach position `up_to`. It may include later steps. The steps stay in the
+    /// queue until they are acknowledged.
     pub fn next(&self, up_to: u64) -> Vec<Step> {
         let count = self.steps.iter().rposition(|queued| queued.first <= up_to).map_or(0, |index| index + 1);
         let mut bytes = 0;
@@ -280,7 +280,7 @@ impl Queue {
         if self.steps.is_empty() {
             self.recorded = None;
         }
-        // What passed through a directory may stand behind younger steps, and has to be told before anybody else sees that.
+        // An elided step may be queued behind later steps, and must be sent before another client sees its directory.
         let oldest =
             self.steps.iter().map(|queued| queued.first).chain(self.closes.front().map(|close| close.position)).min();
         self.sent = oldest.map_or(self.last, |first| first - 1);
@@ -290,7 +290,7 @@ impl Queue {
     }
 }
 
-/// As many bytes as a step takes up on its way, or some more.
+/// An upper bound on the encoded size of a step.
 fn weight(step: &Step) -> usize {
     const FIXED: usize = 128;
     FIXED

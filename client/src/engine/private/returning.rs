@@ -23,7 +23,7 @@ use crate::rights::{Cause, Return, Right};
 
 pub(crate) struct DirectoryReturn {
     recalled: Recalled,
-    /// What goes back without having been named, such as subdirectories.
+    /// The inodes that are returned without being named in the recall, such as subdirectories.
     others: Vec<InodeId>,
     /// This return could end a new delegation of the same inodes.
     _busy: Busy,

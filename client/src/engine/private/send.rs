@@ -20,8 +20,8 @@ use crate::engine::rights;
 use crate::error::{Error, Result};
 use crate::rights::Cause;
 
-/// What nobody waits for is sent when it was there at so many looks, with this time between them. What is removed again
-/// until then need not be sent at all.
+/// A change that no caller waits for is sent once this many periodic checks have found it in the queue. An inode that
+/// is removed again before then need not be sent at all.
 const LOOKS: usize = 2;
 const LOOK: Duration = Duration::from_millis(500);
 
@@ -29,11 +29,11 @@ const LOOK: Duration = Duration::from_millis(500);
 /// close of a new file behind the request for its creation.
 const PROMPT: Duration = Duration::from_millis(50);
 
-/// Pause before what was refused or not answered is tried again.
+/// The pause before the client retries a request that was refused or not answered.
 pub(super) const PAUSE: Duration = Duration::from_millis(300);
 
 impl Client {
-    /// Waits until the namenode has answered everything up to this position, or nothing more will be sent.
+    /// Waits until the namenode has acknowledged all changes up to this position, or the client will send no more.
     pub(super) async fn sent(self: &Arc<Self>, position: u64, mut deadline: Deadline) -> Result<()> {
         loop {
             let progress = self.private.progress.notified();
@@ -67,13 +67,13 @@ impl Client {
         Ok(())
     }
 
-    /// Starts the task that sends. Must be called within a tokio runtime.
+    /// Starts the sending task. Must be called within a tokio runtime.
     pub(crate) fn start_sending_names(self: &Arc<Self>) {
         let (client, stopped) = (Arc::downgrade(self), self.stopped.clone());
         tokio::spawn(async move { stopped.run_until_cancelled(keep_sending(client)).await });
     }
 
-    /// Sends the next changes up to this position, as many as go at once. `false` if there was none.
+    /// Sends one batch of the changes up to this position. Returns `false` if there were none.
     async fn send_some(self: &Arc<Self>, up_to: u64) -> bool {
         self.release_replaced();
         self.make_room();
@@ -87,7 +87,7 @@ impl Client {
             (state.next(up_to), state.owner(), state.has_private())
         };
         if let Some(session) = self.sessions.current().filter(|_| has_private) {
-            // Without the stream nobody can ask for a directory.
+            // The leader needs this stream to recall a directory.
             self.watch.life(session.id());
         }
         let Some(owner) = owner.filter(|_| !steps.is_empty() || self.has_closes(sending)) else { return false };
@@ -95,7 +95,7 @@ impl Client {
         match self.send_sequence(owner, steps, sending).await {
             Ok(()) => {}
             Err(failed) if failed.kind == ErrorKind::SessionExpired => {}
-            // Refused as a whole by a namenode that may take it later: one without room, say.
+            // The namenode refused the whole batch but may accept it later, for example once it has free space.
             Err(failed) if failed.kind == ErrorKind::NoSpace || failed.kind.retryable() => {
                 debug!(error = %failed, "failed to send namespace changes");
                 tokio::time::sleep(PAUSE).await;
@@ -106,12 +106,12 @@ impl Client {
             }
         }
         self.private.progress.notify_waiters();
-        // Bytes of files that the namenode knows only now.
+        // The namenode now knows the new files, so their data can be committed.
         self.commit_soon();
         true
     }
 
-    /// Lets go, in the background, of files that were replaced a while ago and that nobody has opened since.
+    /// Releases, in the background, the files that were replaced a while ago and have not been opened since.
     fn release_replaced(self: &Arc<Self>) {
         loop {
             let replaced = self.private.state.write().take_replaced();
@@ -161,7 +161,7 @@ impl Client {
             debug!(%error, "failed to release replaced files");
         }
         for inode in closed {
-            // Somebody may have opened it until it was released.
+            // A program may have opened the file before it was released.
             if self.files.is_open(inode) {
                 self.lost_its_name(inode).await;
             } else if let Some(file) = self.files.get(inode) {
@@ -170,8 +170,8 @@ impl Client {
         }
     }
 
-    /// Has the namenode do something for the private directories of a session, however long that takes. They are gone if
-    /// the session is.
+    /// Sends an operation on a session's delegated directories, and waits without a deadline. The delegations end with
+    /// the session.
     pub(super) async fn mutate_for_private(
         self: &Arc<Self>,
         owner: SessionId,
@@ -195,13 +195,14 @@ impl Client {
         })
     }
 
-    /// Gives up old directories if new ones would soon find no room.
+    /// Gives up old directories if the local copy is nearly full.
     fn make_room(&self) {
         let given_up = self.private.state.write().make_room(&self.files);
         self.watch.lent.take_back_soon(given_up);
     }
 
-    /// Shares what was given up a while ago, so that nobody has to wait for it later.
+    /// Returns the delegations of directories that left the copy a while ago, so that other clients need not wait for a
+    /// recall.
     fn share_given_up(self: &Arc<Self>) {
         let directories = self.private.state.write().ready_to_share(&self.files);
         if let Some(session) = self.sessions.current().filter(|_| !directories.is_empty()) {
@@ -209,7 +210,7 @@ impl Client {
         }
     }
 
-    /// Stores and syncs, in the background, everything that was done so far, and tells the leader, who has asked for it under this
+    /// Stores and syncs all changes so far in the background, and then confirms the leader's flush request with this
     /// number.
     pub(crate) fn store_all_soon(self: &Arc<Self>, session: SessionId, number: u64) {
         self.quotas.outdate();
@@ -233,8 +234,8 @@ impl Client {
         self.store_files(self.writes.dirty_files(), deadline).await && self.sent(last, deadline).await.is_ok()
     }
 
-    /// Tells the leader which of these are open here. Where the copy said who may open them it has not heard of it, and
-    /// would let them go with their last name.
+    /// Reports which of these files are open here. The leader does not know of opens that the client checked against
+    /// its copy, and would delete such a file with its last name.
     pub(super) async fn announce_open(&self, session: SessionId, files: &[InodeId], deadline: Deadline) -> Result<()> {
         self.announce_as_open(session, files, deadline, |inode| self.files.is_open(inode)).await
     }
@@ -257,16 +258,16 @@ impl Client {
     }
 }
 
-/// Of what is in the queue.
+/// Which part of the queue to send.
 enum Wanted {
-    /// What nobody waits for, and has been there for long enough.
+    /// The changes that no caller waits for and that have been queued long enough.
     Old,
     All,
-    /// What a sync waits for. The journal is enough.
+    /// The changes that a sync waits for. The journal is enough.
     Synced,
-    /// What has been there for `PROMPT`. The journal is enough.
+    /// The changes that have been queued for `PROMPT`. The journal is enough.
     Prompt,
-    /// As much as makes room.
+    /// Enough changes to make room in the queue.
     Front,
 }
 
@@ -275,7 +276,7 @@ async fn keep_sending(client: Weak<Client>) {
         return;
     };
     let mut look_at = ticks.next_round(LOOK);
-    // The last change at each of the last looks.
+    // The position of the last change at each of the latest checks.
     let mut seen = [0; LOOKS];
     let mut prompt_at: Option<Instant> = None;
     loop {
@@ -296,7 +297,8 @@ async fn keep_sending(client: Weak<Client>) {
         let last = private.state.write().shorten();
         let up_to = match wanted {
             Wanted::Old => {
-                // The queue may have been given up, and nobody told. Not oftener: whoever waits asks again at once.
+                // The queue may have been discarded without a notification. Notify only on a tick, because each waiter
+                // at once wakes this task again.
                 private.progress.notify_waiters();
                 look_at = ticks.next_round(LOOK);
                 seen.rotate_left(1);
@@ -305,7 +307,7 @@ async fn keep_sending(client: Weak<Client>) {
                 let state = private.state.read();
                 Some(if due > state.sent() && state.fits_one_batch() { last } else { due })
             }
-            // Changes cost the least when many go together.
+            // Large batches cost the least per change.
             Wanted::All => Some(last),
             Wanted::Synced | Wanted::Prompt => {
                 let is_done = {
@@ -323,7 +325,7 @@ async fn keep_sending(client: Weak<Client>) {
             Wanted::Front => None,
         };
         if let Some(up_to) = up_to {
-            // What is done meanwhile waits for the next time.
+            // Changes that are made meanwhile wait for the next round.
             while client.send_some(up_to).await && private.state.read().sent() < up_to {}
         } else if private.state.read().is_filling_up() {
             client.send_some(u64::MAX).await;

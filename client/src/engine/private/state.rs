@@ -29,71 +29,76 @@ use crate::inode::write_errors::Failures;
 pub(super) use grants::Need;
 use journaled::{Contents, Journaled};
 
-/// With fewer numbers left for new inodes others are reserved.
+/// The client reserves more inode numbers when fewer than this are left.
 const NUMBERS_LOW: u64 = RESERVE_MAX as u64 / 4;
 
-/// So many at least are reserved at a time.
+/// The smallest reservation of inode numbers.
 const NUMBERS_MIN: u64 = SEQUENCE_MAX as u64;
 
-/// With so many changes some are sent, so that those who make more need not wait: neither for room in the queue, nor for
-/// numbers, of which none can be had while the namenode has not heard that so many are used.
+/// The client starts to send when this many changes are queued, so that new changes wait neither for room in the queue
+/// nor for inode numbers. The namenode reserves no more numbers until it learns that enough have been used.
 const QUEUE_LONG: usize = (RESERVE_MAX as u64 - NUMBERS_LOW - NUMBERS_MIN) as usize;
 
-/// Rows kept of private directories: some 65,000 files, about 50 MiB. The client evicts entries or gives up
-/// directories before that; a directory that still grows beyond it is private no longer.
+/// The most rows in the local copy: about 65,000 files, or 50 MiB. The client evicts entries or gives up directories
+/// before that. It gives up a directory that still grows beyond the limit.
 const ROWS_MAX: usize = 200_000;
 
-/// From so many rows on, the client evicts entries and gives up old directories.
+/// From this many rows on, the client evicts entries and gives up old directories.
 const ROWS_CROWDED: usize = ROWS_MAX / 4 * 3;
 
-/// About so many at a time: nobody is answered meanwhile.
+/// About this many rows are given up at a time, because the client answers no calls meanwhile.
 const ROWS_GIVEN_UP: usize = ROWS_MAX / 16;
 
-/// Between two looks for directories to give up, if there was none.
+/// The pause after a search that found no directory to give up.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
-/// Directories recalled before their making was answered. As many as are made at the same time at most.
+/// The most directories that were recalled before the reply to their creation arrived. Their number is limited by the
+/// concurrent creations.
 const RECALLED_MAX: usize = 4096;
 
-/// Between looking a name up and opening what it leads to less time passes than this, or the open fails.
+/// How long the client keeps a replaced file. An open fails if it comes later than this after its look-up.
 pub(super) const REPLACED_KEPT: Duration = Duration::from_secs(1);
 
-/// Directories that were given up are shared after so long: those that are removed meanwhile need not be.
+/// A directory that has left the copy is returned after this long. One that is removed meanwhile need not be returned.
 const UNSHARED_KEPT: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct State {
     tree: Option<LocalTree>,
     queue: Queue,
-    /// The namenode may have reserved numbers that did not get here.
+    /// The namenode may have reserved inode numbers whose reply did not arrive.
     has_unknown_numbers: bool,
-    /// The last change of an inode that is not sent.
+    /// The position of each inode's last unsent change.
     touched: HashMap<InodeId, u64>,
-    /// Inodes that the namenode decides about again once it knows this much, and directories whose attributes a step has
-    /// changed.
+    /// Inodes that the namenode manages again once it has the changes up to this position, and directories whose
+    /// attributes a step has changed.
     leaving: HashMap<InodeId, u64>,
-    /// What it has to know before it is asked about any name, which may lead to one of them. 0 if it does.
+    /// The position that the namenode must reach before it is asked about any name, which may refer to an inode in
+    /// `leaving`. 0 if it has reached it.
     left_at: u64,
-    /// By what was given up: files that are open here, or have bytes to be committed, and the leader may not know it.
+    /// For each inode that was given up, its files that are open here or have uncommitted data, which the leader may
+    /// not know.
     settling: HashMap<InodeId, Vec<InodeId>>,
-    /// Inodes that requests to the leader concern, and how many requests do.
+    /// The number of requests to the leader that concern each inode.
     busy: HashMap<InodeId, usize>,
-    /// Files that were replaced under their last name, and when: held for those who are about to open them.
+    /// Files that were replaced under their last name, and when. The client keeps them for programs that are about to
+    /// open them.
     replaced: HashMap<InodeId, Instant>,
-    /// Recalled, and not known here.
+    /// Directories that the leader has recalled and that the client does not know.
     recalled: BTreeSet<InodeId>,
-    /// Directories that the rows call private, and that are not here or no longer. At most as many as were here, or are
-    /// being made. Files whose delegations are returned without their directory are under the first of them.
+    /// Directories that are delegated according to the leader, but are not in the copy. Only those that were in the
+    /// copy or are being created can be here. Files whose delegations are returned without their directory are listed
+    /// under the first of those files.
     unshared: BTreeMap<InodeId, Unshared>,
-    /// When there was no directory to give up last, though there is little room.
+    /// When the copy was last nearly full and no directory could be given up.
     crowded: Option<Instant>,
-    /// What syncs of names report.
+    /// The errors that syncs of names report.
     pub lost: Failures,
     /// The count of `lost` at the end of the last close that waited.
     pub losses_at_close: u64,
     /// Discarded steps that are not in the log yet, with the reason. The write-back clock empties this every second.
     pub dropped: Vec<(Vec<Unsent>, Error)>,
-    /// How often everything was lost.
+    /// How often the client has discarded the whole queue.
     losses: u64,
     clock: Clock,
     pub demand: Demand,
@@ -120,7 +125,7 @@ pub(super) struct State {
 }
 
 struct Unshared {
-    /// What was in it when it was given up. Of later ones the namenode has known from the beginning.
+    /// The files that the directory had when it was given up. The namenode knows later files from their creation.
     files: Vec<InodeId>,
     /// Those of them that have a delegation of their own.
     delegated: BTreeSet<InodeId>,
@@ -136,29 +141,30 @@ impl Unshared {
     }
 }
 
-/// What is open here.
+/// Reports which files this client has open.
 pub(super) trait Opens {
     fn is_open(&self, inode: InodeId) -> bool;
 
-    /// Whether bytes of it are still to be committed.
+    /// Whether the file has uncommitted data.
     fn is_unstored(&self, inode: InodeId) -> bool;
 
-    /// Who has opened it without a proof: for reading, for writing. Each is told once.
+    /// The callers that have opened the file without a grant, each with its read and write access. Each is returned
+    /// only once.
     fn take_unproven(&self, inode: InodeId) -> Vec<(Caller, bool, bool)>;
 }
 
-/// What has to be shared.
+/// The delegations that the client must return.
 pub(super) struct Recalled {
     pub directories: Vec<InodeId>,
     /// The files in them; `None` if that is not known.
     pub files: Option<Vec<InodeId>>,
     /// The files whose own delegations are returned.
     pub delegated: Vec<InodeId>,
-    /// Everything up to here has to be sent before.
+    /// The changes up to this position must be sent first.
     pub last: u64,
 }
 
-/// What is being sent: the front of the queue as it was.
+/// A batch in flight: the front of the queue when the batch was taken.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sending {
     pub count: usize,
@@ -167,31 +173,31 @@ pub(super) struct Sending {
     losses: u64,
 }
 
-/// Numbers that are being reserved.
+/// A pending reservation of inode numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Reserving {
     pub count: u32,
     losses: u64,
 }
 
-/// What is to be done about a change.
+/// How to handle a change.
 #[derive(Debug)]
 pub(super) enum Decided {
     Done(OpReply),
     Refused(WireError),
-    /// Look again after some progress.
+    /// The caller must try again after some progress.
     Wait,
     /// No number is left for a new inode.
     Numbers,
     /// The namenode decides.
     Ask {
-        /// When everything up to here is sent.
+        /// The position up to which the queue must be sent first.
         after: u64,
         /// Files that are busy meanwhile.
         busy: Vec<InodeId>,
-        /// Directories and files that others may see from then on, the files with all that was written before.
+        /// Directories and files that other clients may see afterwards, including all data written to the files before.
         left: Vec<InodeId>,
-        /// Files that the leader would let go with their last name if it did not hear that they are open here.
+        /// Open files that the client must report, or the leader would delete them with their last name.
         open: Vec<InodeId>,
     },
 }
@@ -206,7 +212,7 @@ impl Decided {
 #[derive(Debug)]
 pub(super) enum Answered {
     Here(Result<Answer, WireError>),
-    /// From the namenode, when everything up to here is sent.
+    /// The namenode answers, once the queue is sent up to position `after`.
     Ask {
         after: u64,
     },
@@ -221,7 +227,7 @@ impl State {
         self.tree.as_ref()?.attr(inode).ok().flatten()
     }
 
-    /// What a name in a private directory leads to.
+    /// The inode that has this name in a delegated directory.
     pub fn entry(&self, parent: InodeId, name: &Name) -> Option<InodeId> {
         self.tree.as_ref().filter(|tree| tree.is_directory(parent))?.entry(parent, name).ok().flatten()
     }
@@ -231,7 +237,7 @@ impl State {
         self.tree.as_ref().is_some_and(|tree| tree.knows(parent, name).unwrap_or(false))
     }
 
-    /// The regular files in a private directory; none of one with more than `max` names.
+    /// The regular files in a delegated directory. Empty if the directory has more than `max` names.
     pub fn files_in(&self, directory: InodeId, max: usize) -> Vec<InodeId> {
         let tree = self.tree.as_ref().filter(|tree| tree.is_directory(directory));
         tree.and_then(|tree| tree.files_in(directory, max).ok()).unwrap_or_default()
@@ -241,7 +247,7 @@ impl State {
         self.touched.contains_key(&inode)
     }
 
-    /// Whether the file is held without being open: it was replaced a moment ago.
+    /// Whether the client keeps the file, although it is not open, because it was replaced a moment ago.
     pub fn is_replaced(&self, inode: InodeId) -> bool {
         self.replaced.contains_key(&inode)
     }
@@ -271,19 +277,19 @@ impl State {
         self.tree.as_ref().filter(|tree| !tree.is_empty()).map(LocalTree::session)
     }
 
-    /// Whether the rows may call a directory private to this client, be it one in which it decides nothing any more.
+    /// Whether the leader may record a directory as delegated to this client, including one that has left the copy.
     pub fn has_private(&self) -> bool {
         self.session().is_some() || !self.unshared.is_empty()
     }
 
-    /// The session whose directories these are or were, if anything is known or to be sent of them.
+    /// The session that holds or held these directories, while the client has a copy or unsent changes.
     pub fn owner(&self) -> Option<SessionId> {
         self.tree.as_ref().map(LocalTree::session)
     }
 
-    /// How many numbers to reserve, if it is time for that. Who asks for more than there is room for is given them in place
-    /// of all others, also of those that steps in the queue use. The first request is for as many as one may have on
-    /// purpose: what the session may have had before is in nobody's way then.
+    /// How many inode numbers to reserve, if a reservation is due. A request that exceeds the session's limit replaces
+    /// all its reserved numbers, including those that queued steps use. The first request deliberately asks for the
+    /// maximum, so that it replaces any numbers that the session had before.
     pub fn numbers_wanted(&self) -> Option<Reserving> {
         let left = self.tree.as_ref()?.numbers_left();
         let known = left + self.unsent_inodes();
@@ -292,12 +298,12 @@ impl State {
         (known == 0 || !self.has_unknown_numbers).then_some(Reserving { count, losses: self.losses })
     }
 
-    /// Whether numbers should be reserved before somebody has to wait for them.
+    /// Whether the client should reserve inode numbers now, before a change has to wait for them.
     pub fn has_few_numbers(&self) -> bool {
         self.tree.as_ref().is_some_and(|tree| tree.numbers_left() > 0) && self.numbers_wanted().is_some()
     }
 
-    /// Whether those who make changes will soon have to wait unless some are sent.
+    /// Whether new changes will soon have to wait unless some are sent.
     pub fn is_filling_up(&self) -> bool {
         self.queue.len().max(self.unsent_inodes() as usize) >= QUEUE_LONG
     }
@@ -306,14 +312,14 @@ impl State {
         self.queue.len() <= SEQUENCE_MAX
     }
 
-    /// Up to where everything must be sent before the namenode can be asked about this.
+    /// The position up to which the queue must be sent before the namenode can be asked about these inodes and names.
     pub fn last_of(&self, touched: &Touched<'_>) -> u64 {
         let inodes = touched.inodes.iter().chain(touched.names.iter().map(|(parent, _)| parent));
         let known = inodes.flat_map(|inode| [self.touched.get(inode), self.leaving.get(inode)]).flatten();
         known.chain((!touched.names.is_empty()).then_some(&self.left_at)).copied().max().unwrap_or(0)
     }
 
-    /// Marks a file as busy: what to give to `free`. `None` if something of it has not been sent.
+    /// Marks a file as busy, and returns the list to pass to `free`. `None` if the file has unsent changes.
     pub fn occupy(&mut self, inode: InodeId) -> Option<Vec<InodeId>> {
         if self.touched.contains_key(&inode) || self.contents.untruncated.contains(&inode) {
             return None;
@@ -321,7 +327,7 @@ impl State {
         Some(self.occupy_all(vec![inode]))
     }
 
-    /// As `occupy`, whatever has not been sent.
+    /// As `occupy`, regardless of unsent changes.
     pub fn occupy_all(&mut self, inodes: Vec<InodeId>) -> Vec<InodeId> {
         for inode in &inodes {
             *self.busy.entry(*inode).or_default() += 1;
@@ -343,8 +349,8 @@ impl State {
         }
     }
 
-    /// Carries the change out if it is ours to decide. May say in `op` that the inode is to be held. `now` decides
-    /// whether the queue has stalled.
+    /// Applies the change if the client may decide it. May modify `op` so that the session keeps the removed inode.
+    /// `now` decides whether the queue has stalled.
     pub fn decide(&mut self, caller: &Caller, op: &mut Op, opens: &dyn Opens, now: Moment) -> Decided {
         self.try_decide(caller, op, opens, now).unwrap_or_else(|fault| {
             self.damaged(&fault);
@@ -392,7 +398,7 @@ impl State {
         let Some(tree) = &mut self.tree else { return Ok(Decided::ask(0)) };
         let named = tree.named(&Touched::by_op(op))?;
         match op {
-            // Whoever has looked one up in time keeps it until he closes it.
+            // A program that has opened the file in time keeps it until it closes the file.
             Op::Release { inodes } => inodes.retain(|inode| !opens.is_open(*inode)),
             Op::MakeMasked { node: NewNode::Directory, private, .. } => *private = true,
             Op::Unlink { hold, .. } => *hold = named.iter().copied().find(|inode| opens.is_open(*inode)).or(*hold),
@@ -439,7 +445,8 @@ impl State {
         Ok(Decided::Done(reply))
     }
 
-    /// Nothing of it is ours, but perhaps what is behind a name, or something that was ours until a moment ago.
+    /// Routes a change that touches nothing in the copy. One of its names may still refer to a delegated directory, or
+    /// it may touch something that has just left the copy.
     fn ask_there(&mut self, op: &Op, opens: &dyn Opens) -> Result<Decided, Fault> {
         let touched = Touched::by_op(op);
         let after = self.last_of(&touched);
@@ -455,8 +462,8 @@ impl State {
         Ok(Decided::Ask { after, busy: Vec::new(), left: unsettled, open })
     }
 
-    /// Of what was given up a moment ago: that which is about to get a name where others look, with its files; and
-    /// files of which only a name is removed.
+    /// Finds the recently given-up inodes that `op` concerns, with their files. The first list is for a link or a
+    /// rename, which can make them visible to other clients. The second is for an unlink, which only removes a name.
     fn unsettled(&self, op: &Op) -> (Vec<InodeId>, Vec<InodeId>) {
         if !matches!(op, Op::Link { .. } | Op::Rename { .. } | Op::Unlink { .. }) {
             return (Vec::new(), Vec::new());
@@ -474,7 +481,8 @@ impl State {
         if matches!(op, Op::Unlink { .. }) { (Vec::new(), concerned) } else { (concerned, Vec::new()) }
     }
 
-    /// The leader knows what of these is open here, and their bytes are committed as far as that is possible.
+    /// Records that the leader knows which of these inodes' files are open here, and that their data is committed as
+    /// far as possible.
     pub fn settled(&mut self, given_up: &[InodeId]) {
         for inode in given_up {
             self.settling.remove(inode);
@@ -486,7 +494,7 @@ impl State {
         let touched = Touched::by_op(op);
         let after = self.last_of(&touched);
         let named = tree.named(&touched)?;
-        // The bytes of files are the namenode's anyway, and the answer says what they are.
+        // The namenode manages file content in any case, and its reply describes the new content.
         if touched.names.is_empty() && named.iter().all(|inode| !tree.is_directory(*inode)) {
             return Ok(Decided::Ask { after, busy: self.occupy_all(named), left: Vec::new(), open: Vec::new() });
         }
@@ -498,8 +506,8 @@ impl State {
         Ok(Decided::Ask { after: self.last(), busy: Vec::new(), left, open })
     }
 
-    /// From here on the namenode decides about these, once it knows everything that was done. Which files are among
-    /// them or were in them.
+    /// Removes these inodes from the copy. The namenode manages them once it has all queued changes. Returns the files
+    /// that are among them or were in them.
     fn give_up(&mut self, inodes: &[InodeId], opens: &dyn Opens) -> Result<Vec<InodeId>, Fault> {
         let mut files = Vec::new();
         for inode in inodes {
@@ -524,7 +532,7 @@ impl State {
         for file in &files {
             self.prove(*file, opens);
         }
-        // What was given up before is on its way already: nobody has to wait for more than that.
+        // Callers need to wait only for the changes queued so far, and not at all if those are sent.
         if self.sent() < self.last() && !inodes.is_empty() {
             let last = self.last();
             self.leaving.extend(inodes.iter().chain(&files).map(|inode| (*inode, last)));
@@ -560,7 +568,8 @@ impl State {
             let Some(tree) = self.tree.as_ref().filter(|tree| tree.len() >= ROWS_CROWDED - ROWS_GIVEN_UP) else {
                 break;
             };
-            // From here on names are removed, and moved to where others see them, without another look at their files.
+            // Later removals and renames to visible places do not check these files again, so none may be open or
+            // dirty.
             if tree.children(directory)?.into_iter().any(|inode| opens.is_open(inode) || opens.is_unstored(inode)) {
                 continue;
             }
@@ -571,7 +580,7 @@ impl State {
         Ok(left)
     }
 
-    /// Who has the file open by now keeps it open, whatever becomes of its mode.
+    /// Queues the file's locally checked opens, so that they keep their access if the mode changes.
     pub fn prove(&mut self, inode: InodeId, opens: &dyn Opens) {
         for (caller, read, write) in opens.take_unproven(inode) {
             let at = self.clock.read(Moment::now());
@@ -579,7 +588,7 @@ impl State {
         }
     }
 
-    /// Somebody else wants to see these. Gives them up with all below.
+    /// Gives up these inodes and everything below them, because another client wants to access them.
     pub fn recall(&mut self, inodes: &[InodeId], opens: &dyn Opens) -> Result<Recalled, Fault> {
         let inodes: Vec<InodeId> = inodes.iter().map(|inode| self.returned_with(*inode).unwrap_or(*inode)).collect();
         let mut here = Vec::new();
@@ -606,7 +615,7 @@ impl State {
                 delegated.extend(left.delegated.into_iter().filter(|file| !self.holds(*file)));
                 continue;
             }
-            // The answer to its making is on its way, or this comes late.
+            // Either the reply to the directory's creation is still in flight, or the recall is late.
             files = None;
             self.recalled.insert(*directory);
             while self.recalled.len() > RECALLED_MAX {
@@ -616,8 +625,8 @@ impl State {
         Ok(Recalled { directories: directories.into_iter().collect(), files, delegated, last: self.last() })
     }
 
-    /// Directories that were given up a while ago. Those in which bytes are still to be committed have to wait, unless
-    /// somebody wants to see them.
+    /// The directories that left the copy a while ago and can be returned. One with uncommitted data waits, unless the
+    /// leader recalls it.
     pub fn ready_to_share(&mut self, opens: &dyn Opens) -> Vec<InodeId> {
         let mut found = Vec::new();
         for (directory, left) in self.unshared.iter_mut().filter(|(_, left)| left.due <= Instant::now()) {
@@ -638,7 +647,7 @@ impl State {
             let Some(tree) = &self.tree else { return Ok(Answered::Ask { after: 0 }) };
             let lists_attrs = matches!(query, Query::ReadDir { attrs: true, .. });
             let lacks_attrs = |entry: &DirEntry| entry.attr.is_none() && !self.holds(entry.inode);
-            // What a directory was given up with shows there too.
+            // A listing also shows the unsent changes of subdirectories that were given up.
             let listing = || Answered::Ask { after: self.left_at.max(self.last_of(&Touched::by_query(query))) };
             Ok(match tree.route_query(query)? {
                 Routed::Here => match tree.answer(caller, query)? {
@@ -658,12 +667,12 @@ impl State {
         answered().unwrap_or(Answered::Ask { after: self.last() })
     }
 
-    /// Takes in a new private directory, for which the namenode was asked at `asked`.
+    /// Adds a new delegated directory to the copy. The client requested its creation at `asked`.
     pub fn adopt(&mut self, session: &SessionGrant, parent: InodeId, name: &Name, attr: &Attr, asked: Moment) {
         if self.recalled.contains(&attr.inode) {
             return;
         }
-        // The end of a session has not been noticed everywhere yet.
+        // The copy may still belong to a session that has ended.
         let of_another = self.tree.as_ref().is_some_and(|tree| tree.session() != session.session);
         let is_full = self.tree.as_ref().is_some_and(|tree| tree.len() >= ROWS_MAX);
         if attr.kind != FileKind::Directory || attr.xattrs != XattrKinds::NONE || of_another || is_full {
@@ -690,7 +699,7 @@ impl State {
         self.note_created(attr.inode);
     }
 
-    /// The namenode has reserved these.
+    /// Installs the inode numbers that the namenode has reserved.
     pub fn give_numbers(&mut self, reserving: Reserving, first: InodeId) {
         if let Some(tree) = self.tree.as_mut().filter(|_| reserving.losses == self.losses) {
             tree.give_numbers(first, reserving.count);
@@ -698,13 +707,13 @@ impl State {
         }
     }
 
-    /// No numbers came, though the namenode may have reserved some.
+    /// Records a reservation that returned no numbers, although the namenode may have reserved some.
     pub fn no_numbers(&mut self) {
         self.has_unknown_numbers = true;
     }
 
-    /// Files that were replaced so long ago that whoever has looked them up has opened them. Not more than one change
-    /// takes out of the copy.
+    /// Takes the files that were replaced so long ago that any program that looked them up has opened them. Returns no
+    /// more than one change can remove from the copy.
     pub fn take_replaced(&mut self) -> Vec<InodeId> {
         let old = self.replaced.extract_if(|_, since| since.elapsed() >= REPLACED_KEPT);
         old.map(|(inode, _)| inode).take(TAKEN_APART_MAX).collect()
@@ -719,36 +728,36 @@ impl State {
         }
     }
 
-    /// Leaves out of what is to be sent what has come and gone again. Not while something is being sent. Answers up to
-    /// where that was.
+    /// Elides the queued steps for inodes that were created and removed again. Must not be called while a batch is in
+    /// flight. Returns the position up to which it examined the queue.
     pub fn shorten(&mut self) -> u64 {
         self.queue.shorten();
         self.last()
     }
 
-    /// What to send next, of the changes up to this position, and a mark for `done`; it stays in the queue until it is
-    /// answered.
+    /// The next batch of the changes up to this position, and a value to pass to `done`. The steps stay in the queue
+    /// until they are acknowledged.
     pub fn next(&self, up_to: u64) -> (Vec<Step>, Sending) {
         let steps = self.queue.next(up_to);
         let sending = Sending { count: steps.len(), reach: self.queue.reach(steps.len(), up_to), losses: self.losses };
         (steps, sending)
     }
 
-    /// The namenode has done this.
+    /// Records that the namenode has applied this batch.
     pub fn done(&mut self, sending: Sending) {
         if sending.losses == self.losses {
             self.drain(sending.count, sending.reach);
         }
     }
 
-    /// A session has ended. The next one may have directories already, which stay.
+    /// Handles the end of a session. Directories that already belong to the next session stay.
     pub fn session_over(&mut self, session: SessionId, error: &Error) {
         if self.owner() == Some(session) {
             self.lose(error);
         }
     }
 
-    /// The namenode will never do this.
+    /// Records that the namenode has permanently refused this batch.
     pub fn refused(&mut self, sending: Sending, error: &Error) {
         if sending.losses == self.losses {
             self.lose(error);
@@ -769,7 +778,7 @@ impl State {
         }
     }
 
-    /// What was not sent will not be. From now on the namenode decides about everything.
+    /// Discards the unsent changes. The namenode decides everything from now on.
     pub fn lose(&mut self, error: &Error) {
         self.contents.lose_truncations();
         let unsent = self.reset();
@@ -799,7 +808,7 @@ impl State {
     }
 }
 
-/// O_CREAT without O_EXCL of a file that is there: it is found, if the caller may open it so.
+/// Handles `O_CREAT` without `O_EXCL` on an existing file: returns that file, if the caller may open it in this mode.
 fn found_instead(tree: &LocalTree, caller: &Caller, op: &Op) -> Result<Option<Result<OpReply, WireError>>, Fault> {
     let Op::MakeMasked { parent, name, node: NewNode::File, exclusive: false, open: Some((read, write)), .. } = op
     else {
@@ -808,7 +817,7 @@ fn found_instead(tree: &LocalTree, caller: &Caller, op: &Op) -> Result<Option<Re
     let lookup = Query::Lookup { parent: *parent, name: name.clone() };
     let attr = match tree.answer(caller, &lookup)? {
         Ok(Answer::Attr(attr)) if attr.kind == FileKind::File => attr,
-        // Whatever is wrong, making it says it.
+        // The creation itself reports any other error.
         _ => return Ok(None),
     };
     let access = Query::Access { inode: attr.inode, mask: 4 * u8::from(*read) + 2 * u8::from(*write) };

@@ -14,10 +14,10 @@ use crate::clock::now;
 use crate::engine::client::Client;
 use crate::inode::state::{FileState, ReadNote};
 
-/// Files whose reads wait to be told. The atime of more is not worth their memory.
+/// The most files with an unreported read. The atimes of further files are not worth the memory.
 const NOTED_MAX: usize = 4 * READS_MAX;
 
-/// A read that cannot be told for so long, because the namenode does not know of the open, is told no more.
+/// The client drops a read that it cannot report for this long because the namenode does not know of the open.
 const UNPROVEN_SECS: i64 = 10;
 
 impl Client {
@@ -28,7 +28,8 @@ impl Client {
         let at = now();
         let mut inner = file.inner.lock();
         let attr = inner.merged_attr();
-        // The cluster's clock may be ahead of ours; a ctime from there does not call for a note at every read.
+        // The cluster's clock may be ahead of this machine's. A ctime from the future must not cause a report at every
+        // read.
         let noted_since = inner.read_at().is_some_and(|read| read > attr.mtime && at.secs - read.secs < ATIME_SECS);
         if noted_since || !attr.wants_atime(at) {
             return;
@@ -40,7 +41,8 @@ impl Client {
         }
     }
 
-    /// Tells what was noted, unless that is under way. Nothing is told twice: the next read is soon enough.
+    /// Reports the recorded reads, unless a report is in flight. It does not retry, because the next read updates the
+    /// atime soon enough.
     pub async fn tell_reads(self: &Arc<Self>) {
         let noted: HashMap<InodeId, Arc<FileState>> = {
             let mut noted = self.reads.noted.lock();
@@ -62,7 +64,7 @@ impl Client {
                     (Some(note), Some(grant)) => {
                         reads.push(FileRead { inode: file.inode, grant, seen_ctime: note.seen_ctime, at: note.at });
                     }
-                    // Read before the namenode knew of the open: told when it does.
+                    // The namenode does not know of the open yet, so report the read once it does.
                     (Some(note), None) if now().secs - note.at.secs < UNPROVEN_SECS => {
                         self.private.prove(file.inode, &self.files);
                         self.reads.noted.lock().insert(file.inode, file.clone());

@@ -16,11 +16,11 @@ use crate::error::Error;
 use crate::inode::readahead::Front;
 use crate::inode::state::FileState;
 
-/// Between two rounds in which every replica that counts was bad, by the namenode's latest word. It may have been
-/// wrong to ask at that moment: a chunk is being deleted, or a replica has just been replaced.
+/// The pause between two rounds in which all replicas in the namenode's latest answer were bad. The cause may be
+/// temporary: the chunk is being deleted, or a replica has just been replaced.
 const BAD_PAUSE: Duration = Duration::from_millis(500);
 
-/// So many rounds of that kind, and what they do not give is lost.
+/// After this many such rounds, the missing data counts as lost.
 const BAD_ROUNDS: u32 = 2;
 
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -30,8 +30,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 pub(crate) struct Moved;
 
 impl Client {
-    /// The extent's bytes, as many of them as can be had. Goes on trying until the deadline: a node may come back. But
-    /// where all that count have said that they are bad, nobody is waited for.
+    /// Reads as much of the extent as possible. It retries until the deadline, because a datanode may come back, but
+    /// does not wait if all current replicas have reported that they are bad.
     pub(super) fn fetch<'a>(
         self: &'a Arc<Self>,
         file: &'a Arc<FileState>,
@@ -43,7 +43,7 @@ impl Client {
             let chunk = extent.chunk;
             let mut left = *extent;
             let mut parts: Vec<Bytes> = Vec::new();
-            // With whether it is the namenode's latest word.
+            // The flag says whether the location is fresh from the namenode.
             let mut known = self.reads.location_of(extent).map(|location| (location, false));
             if let Some((location, _)) = &known
                 && let Some(bytes) = self.read_prefetched(file, location, extent, deadline).await
@@ -53,7 +53,7 @@ impl Client {
             }
             let mut pause = PAUSE_MIN;
             let mut bad_rounds = 0;
-            // Of the last round in which every replica had its say.
+            // The error of the last round in which every replica answered.
             let mut verdict = None;
             // The location of the last round, and whether all its replicas were bad.
             let (mut failed, mut all_bad) = (None, false);
@@ -68,7 +68,7 @@ impl Client {
                     Ok(located) => located.ok_or(Moved)?,
                     Err(error) => break Some(verdict.unwrap_or(error)),
                 };
-                // What is asked about now was committed before.
+                // The extent was committed before this answer, so a shorter chunk has lost its tail.
                 if fresh && left.chunk_end() > location.len {
                     self.reads.ends_at(chunk, location.len);
                 }
@@ -88,14 +88,14 @@ impl Client {
                         Err(round) => round,
                     };
                 debug!(%chunk, reason = round.last, "failed to read from any replica");
-                // What was remembered may be older than the chunk's end, or than the replicas.
+                // A cached location may predate the chunk's current end or replicas, so report only with a fresh one.
                 if fresh {
                     self.reads.reader.report(&location, &round);
                 }
                 if let Some(behind) = left.clip(left.file_offset + round.front.len() as u64, u64::MAX)
                     && !round.front.is_empty()
                 {
-                    // What one has damaged another may have: it is asked for what is missing now.
+                    // Another replica may have what is damaged in this one, so ask for the rest.
                     left = behind;
                     parts.push(round.front);
                     (known, pause, bad_rounds, verdict) = (Some((location, fresh)), PAUSE_MIN, 0, None);
@@ -114,7 +114,7 @@ impl Client {
                     tokio::time::sleep(deadline.cap(wait)).await;
                     continue;
                 }
-                // The remembered location may just be old.
+                // The cached location may just be old.
                 if !round.outdated || pause > PAUSE_MIN {
                     tokio::time::sleep(deadline.cap(pause)).await;
                 }
@@ -141,7 +141,7 @@ fn gave_up(left: &Extent, round: &Round) -> Error {
     }
 }
 
-/// The end of a chunk was cut off.
+/// The error for data in the lost tail of a chunk.
 fn lost(left: &Extent) -> Error {
     let text = format!(
         "bytes {} to {} of the file are lost: no datanode has them after a power failure or a loss of disks",

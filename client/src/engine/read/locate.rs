@@ -10,14 +10,14 @@ use crate::engine::client::Client;
 use crate::error::{Result, unexpected_answer};
 use crate::inode::state::FileState;
 
-/// Bytes of the file that one question covers, if the read does not want more: four chunks.
+/// The bytes of a file that one request locates, unless the read needs more: four chunks.
 const LOCATE_BYTES: u64 = 256 << 20;
 
 /// Bytes of the file whose capabilities a restricted key renews with one request.
 const RENEW_BYTES: u32 = 4 << 20;
 
 impl Client {
-    /// The extents in `[start, end)`, cut to it.
+    /// The extents in `[start, end)`, clipped to that range.
     pub async fn extents(self: &Arc<Self>, file: &Arc<FileState>, start: u64, end: u64) -> Result<Vec<Extent>> {
         if let Some(extents) = file.inner.lock().map.get(start, end) {
             return Ok(extents);
@@ -61,7 +61,7 @@ impl Client {
         }
     }
 
-    /// Where the extent's chunk is by now. `None` if the file has nothing in it any more.
+    /// The current location of the extent's chunk. `None` if the file no longer has data in it.
     pub(super) async fn relocate(
         self: &Arc<Self>,
         file: &Arc<FileState>,
@@ -87,7 +87,7 @@ impl Client {
         }
     }
 
-    /// A question that brings the file's read grant; asked again with a new one after a session expired.
+    /// Sends a query with the file's read grant. After the session has expired, it retries with a new grant.
     pub(super) async fn ask_about(
         self: &Arc<Self>,
         file: &FileState,
@@ -121,7 +121,7 @@ impl Client {
         inner.require_not_superseded()
     }
 
-    /// What came with an open: where the file's front is.
+    /// Caches the file's first extents, which came with an open.
     pub fn learn_front(&self, file: &FileState, front: Option<Box<FileMap>>) {
         if let Some(front) = front {
             self.learn(file, 0, u64::MAX, *front);
@@ -134,12 +134,13 @@ impl Client {
         if inner.note_superseded(differs) {
             return;
         }
-        // Asked before, and answered after, a commit of our own: ask again.
+        // The answer predates this client's own commit, so the caller must ask again.
         if map.version < inner.attr.version {
             return;
         }
         if map.version > inner.attr.version {
-            // Perhaps a commit of our own whose answer is still on its way: then pages are dropped that were right.
+            // This may be the client's own commit, whose reply is still in flight. Valid pages are then dropped
+            // needlessly.
             inner.foreign_changes += 1;
             let old_size = inner.attr.size_bytes;
             inner.truncations.note(old_size, map.size_bytes);
@@ -153,12 +154,12 @@ impl Client {
         self.learn_chunks(&map.extents, map.chunks);
     }
 
-    /// Takes the locations that came with these extents.
+    /// Caches the locations that came with these extents.
     pub(crate) fn learn_chunks(&self, extents: &[Extent], locations: Vec<ChunkLocation>) {
         let mut behind: Vec<(ChunkId, u32)> = extents.iter().map(|extent| (extent.chunk, extent.chunk_end())).collect();
         behind.sort_unstable();
         for location in locations {
-            // The answer is of one moment: an extent that reaches further than its chunk names what is lost.
+            // The answer is consistent, so an extent that reaches beyond its chunk refers to lost data.
             let last =
                 behind.partition_point(|(chunk, _)| *chunk <= location.chunk).checked_sub(1).map(|at| behind[at]);
             if last.is_some_and(|(chunk, end)| chunk == location.chunk && end > location.len) {

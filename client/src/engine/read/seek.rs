@@ -10,14 +10,14 @@ use crate::engine::client::Client;
 use crate::error::{Result, unexpected_answer};
 use crate::inode::state::FileState;
 
-/// Extents looked at in one go: most seeks end at the first.
+/// The number of extents that are examined at a time. Most seeks end at the first.
 const EXTENTS_MAX: usize = 64;
 
 impl Client {
-    /// The first byte at or behind `offset` that is no hole.
+    /// The first byte at or after `offset` that is not in a hole.
     pub async fn seek_data(self: &Arc<Self>, file: &Arc<FileState>, offset: u64) -> Result<Option<u64>> {
         let Some(view) = View::of(file, offset) else { return Ok(None) };
-        // Uncommitted bytes are data, whatever is below them: what lies in front of the first is asked for.
+        // Uncommitted bytes are data in any case, so only the range before the first of them needs extents.
         let own = view.own.first().map(|&(start, _)| start);
         let until = own.unwrap_or(view.size);
         let mut at = offset;
@@ -31,7 +31,7 @@ impl Client {
         Ok(own)
     }
 
-    /// The first byte at or behind `offset` that is in a hole, or the end of the file.
+    /// The first byte at or after `offset` that is in a hole, or the end of the file.
     pub async fn seek_hole(self: &Arc<Self>, file: &Arc<FileState>, offset: u64) -> Result<Option<u64>> {
         let Some(view) = View::of(file, offset) else { return Ok(None) };
         let mut at = offset;
@@ -56,8 +56,8 @@ impl Client {
         Ok(Some(view.size))
     }
 
-    /// The first extents from `at` on, cut to `[at, until)`, and up to where these are all: beyond `at`. So a file is gone
-    /// through that has more of them than are remembered.
+    /// The first extents from `at` on, clipped to `[at, until)`, and the offset beyond `at` up to which that list is
+    /// complete. This lets the caller traverse a file with more extents than the cache holds.
     pub async fn extents_from(
         self: &Arc<Self>,
         file: &Arc<FileState>,
@@ -76,7 +76,7 @@ impl Client {
             if deadline.passed() {
                 return Err(timed_out("locating the file's data"));
             }
-            // All the rest, however far: a hole may be many TiB long.
+            // Ask for the whole rest, because a hole may be many TiB long.
             let len = until - at;
             let ask = |grant| Query::Locate { inode: file.inode, grant, offset: at, len };
             let Answer::Map(map) = self.ask_about(file, ask).await? else {
@@ -91,7 +91,7 @@ impl Client {
 /// The file at one moment. What is committed afterwards is at least as new.
 struct View {
     size: u64,
-    /// Where uncommitted bytes are, from the offset on.
+    /// The ranges of uncommitted bytes, from the offset on.
     own: Vec<(u64, u64)>,
 }
 
@@ -99,7 +99,7 @@ impl View {
     /// `None` if the file ends at or before `offset`.
     fn of(file: &FileState, offset: u64) -> Option<View> {
         let mut inner = file.inner.lock();
-        // Whoever has the file open may know where it has holes, also without the right to read.
+        // Any program that has the file open may find its holes, even without read permission.
         inner.allow_own_reads();
         let size = inner.merged_attr().size_bytes;
         (offset < size).then(|| View { size, own: inner.writes.ranges(offset, size) })

@@ -27,7 +27,7 @@ pub(super) struct Batch {
 pub(super) struct Entry {
     pub file: Arc<FileState>,
     pub commit: FileCommit,
-    /// `None` for what the file's write state has under way.
+    /// `None` if the entry commits the file's buffered writes.
     pub append: Option<Append>,
     pub hash: Option<CommitHash>,
     pub _busy: Busy,
@@ -41,7 +41,8 @@ impl Batch {
     /// Extents that still fit.
     pub fn room(&self) -> usize {
         let extents: usize = self.entries.iter().map(|entry| entry.commit.extents.len()).sum();
-        // One file may add as many chunks as it has uploads under way, far fewer than the half left here.
+        // One file can add as many chunks as it has uploads in flight, which is far fewer than the half that this
+        // leaves.
         if self.entries.len() == COMMIT_FILES_MAX || self.used.len() + self.seals.len() > COMMIT_CHUNKS_MAX / 2 {
             0
         } else {
@@ -87,7 +88,7 @@ impl Batch {
         }
     }
 
-    /// The same in two halves, if it can be halved. Chunks are sealed by the second.
+    /// Splits the batch in two, if possible. The second half seals the chunks.
     pub fn halve(mut self) -> std::result::Result<(Batch, Batch), Batch> {
         if self.entries.len() < 2 && (self.entries.is_empty() || self.seals.is_empty()) {
             return Err(self);

@@ -34,10 +34,11 @@ use crate::error::{Error, Result, unexpected_answer};
 use crate::inode::dirty::Limits;
 use crate::inode::state::{FileState, Inner};
 
-/// Before a grant is asked for again that nobody has given or refused.
+/// The pause before the client repeats a grant request that got no answer.
 const GRANT_PAUSE: Duration = Duration::from_millis(500);
 
-/// Before a file is committed again that another client has for itself, unless the leader reports it free earlier.
+/// The pause before the client retries the commit of a file that is delegated to another client, unless the leader
+/// reports it free earlier.
 const SHARE_PAUSE: Duration = Duration::from_millis(100);
 
 /// The least pause before such a commit.
@@ -55,7 +56,7 @@ pub(crate) struct Committer {
     pub(super) waiting_call: Mutex<Option<TraceId>>,
 }
 
-/// An append to the end of a file, wherever that is by then.
+/// An append at the end of a file, wherever the end is when the leader applies it.
 pub(super) struct Append {
     pub file: Arc<FileState>,
     /// File offsets from 0.
@@ -103,7 +104,7 @@ impl Committer {
 
     pub(super) fn fail_appends(&self, error: &Error) {
         for append in std::mem::take(&mut *self.appends.lock()) {
-            // Whoever no longer waits need not know.
+            // The caller may have stopped waiting.
             let _ = append.reply.send(Err(error.clone()));
         }
     }
@@ -118,7 +119,7 @@ impl Client {
                 if committed {
                     continue;
                 }
-                // Waits without keeping the client alive. A kick that came since is remembered.
+                // Wait without keeping the client alive. A notification that has arrived meanwhile is not lost.
                 let (work, stopped) = (strong.writes.committer.work.clone(), strong.stopped.clone());
                 drop(strong);
                 tokio::select! {
@@ -130,12 +131,12 @@ impl Client {
         tokio::spawn(log_task_time("commits", Box::pin(commits)));
     }
 
-    /// Something that commits waited for has happened.
+    /// Wakes the committer, because something that commits were waiting for has happened.
     pub(crate) fn commit_soon(&self) {
         self.writes.committer.kick();
     }
 
-    /// Commits what there is. `false` if there was nothing.
+    /// Commits what is ready. Returns `false` if nothing was.
     async fn commit_once(self: &Arc<Self>) -> bool {
         let _turn = self.writes.committer.turn.lock().await;
         let Some(session) = self.sessions.current() else { return false };
@@ -143,11 +144,11 @@ impl Client {
         if batch.is_empty() {
             return false;
         }
-        // Refused as a whole, a batch is tried in halves until what is refused stands alone.
+        // If the leader refuses a batch, halve it repeatedly until the refused entry is isolated.
         let (mut batches, mut halved) = (vec![batch], false);
         while let Some(mut batch) = batches.pop() {
             if halved {
-                // What one half was refused may still need chunks that the other seals.
+                // Data from a refused half may still need chunks that the other half would seal.
                 let files = self.writes.dirty_files();
                 batch.seals.retain(|chunk, _| !files.iter().any(|file| file.inner.lock().writes.waits_on(*chunk)));
                 if batch.is_empty() {
@@ -184,8 +185,8 @@ impl Client {
         for file in &files {
             self.add_file(session, &mut batch, file, &ended);
         }
-        // A chunk is sealed with or after the last extent on it. It takes no more pieces, and all owners
-        // have been told, so nothing can come after what is seen here.
+        // A chunk is sealed with or after its last extent. It accepts no more pieces, and all their owners have been
+        // notified, so no extent can appear after this check.
         for writer in ended {
             let waits = files.iter().any(|file| file.inner.lock().writes.waits_on(writer.chunk()));
             if !waits && batch.used.len() + batch.seals.len() < COMMIT_CHUNKS_MAX {
@@ -199,11 +200,11 @@ impl Client {
         let waiting = std::mem::take(&mut *self.writes.committer.appends.lock());
         let mut left = VecDeque::new();
         for append in waiting {
-            // The caller has been told that it did not come to this, and may have done it again.
+            // The caller has received an error for this append, and may have repeated it.
             if append.reply.is_closed() {
                 continue;
             }
-            // Tried again when the namenode knows the file as it is known here.
+            // The client retries once the namenode has the file's queued changes.
             let may = batch.room() > 0 && !append.file.inner.lock().commit_rests();
             match may.then(|| self.private.committing(append.file.inode)).flatten() {
                 Some(busy) => self.add_append(session, batch, append, busy),
@@ -212,7 +213,7 @@ impl Client {
         }
         let mut appends = self.writes.committer.appends.lock();
         if self.sessions.current().is_none_or(|now| now.id() != session.id()) {
-            // They were not there when all that waited for the session was told.
+            // These appends were not in the queue when the end of the session failed the others.
             for append in left {
                 let _ = append.reply.send(Err(session_lost()));
             }
@@ -263,7 +264,7 @@ impl Client {
         if !wanted(&mut file.inner.lock()) {
             return;
         }
-        // Tried again when the namenode knows the file as it is known here.
+        // The client retries once the namenode has the file's queued changes.
         let Some(busy) = self.private.committing(file.inode) else { return };
         let mut inner = file.inner.lock();
         if !wanted(&mut inner) {
@@ -310,14 +311,14 @@ impl Client {
         busy: Busy,
     ) {
         inner.awaits_sync.clear();
-        // A chunk without a writer was given up with its session: see below.
+        // A chunk without a writer was abandoned with its session: see below.
         let durable = |chunk| self.writes.writer(chunk).map_or(u32::MAX, |writer| writer.commit_limit());
         let limits = Limits { extents_max: batch.room(), size_bytes: inner.attr.size_bytes, durable };
         let extents = if inner.promise_trails() { Vec::new() } else { inner.writes.take_commit(limits) };
         let mtime = inner.writes.mtime();
         let pieces = if extents.is_empty() { None } else { inner.writes.commit_bytes() };
         let hash = pieces.map(|pieces| inner.hashing.begin(&inner.attr, pieces));
-        // Before `busy` is dropped, which locks the private directories.
+        // Unlock before `busy` is dropped, which locks the delegated directories.
         drop(inner);
         if extents.is_empty() {
             return;
@@ -411,7 +412,7 @@ impl Client {
         };
         self.free(freed);
         match gone {
-            // Removed by somebody else. Only whoever still has it open can notice.
+            // Another client has removed the file. Only a program that still has it open can notice.
             Some(error) if file.inner.lock().handles > 0 => self.fail_file(file, &error),
             Some(_) => self.discard(file),
             None => file.progress.notify_waiters(),
@@ -421,8 +422,8 @@ impl Client {
         }
     }
 
-    /// Gets a grant under the current key, and goes on with the file's commits. Where nobody answers it is asked for
-    /// again, as a commit is.
+    /// Gets a grant under the current key, and resumes the file's commits. Like a commit, the request is repeated until
+    /// it is answered.
     fn grant_again(self: &Arc<Self>, file: Arc<FileState>) {
         if std::mem::replace(&mut file.inner.lock().granting, true) {
             return;
@@ -441,7 +442,8 @@ impl Client {
         });
     }
 
-    /// Another client has the file for itself, and was asked to share it. Others' commits do not wait for that.
+    /// Retries a commit later, because the file is delegated to another client, from which the leader is recalling it.
+    /// The commits of other files do not wait for that.
     fn commit_again(self: &Arc<Self>, batch: Batch) {
         for entry in batch.entries {
             tokio::spawn(self.clone().commit_when_shared(entry.file.clone()));
@@ -504,7 +506,7 @@ impl Client {
                         entry.file.progress.notify_waiters();
                         continue;
                     }
-                    // The bytes of a chunk that is no longer ours are sent again to another one.
+                    // The data of a chunk that this session no longer owns is uploaded again to another one.
                     if stale {
                         batch.used.keys().for_each(|&chunk| inner.writes.handle_taken(chunk));
                     }
@@ -531,7 +533,7 @@ impl Client {
                 writer.abandon(&error.message);
             }
         }
-        // If the namenode does not seal them for us it does so with the session.
+        // If the namenode does not seal them now, it does so when the session ends.
         let mut writers = self.writes.writers.lock();
         for chunk in batch.seals.keys() {
             writers.remove(chunk);
@@ -539,14 +541,15 @@ impl Client {
     }
 }
 
-/// Where appended extents came to lie in a file that ends with them.
+/// The positions of appended extents in a file that ends with them.
 fn placed_at_end(extents: &[Extent], attr: &Attr) -> Vec<Extent> {
     let len: u64 = extents.iter().map(|extent| u64::from(extent.len)).sum();
     let Some(base) = attr.size_bytes.checked_sub(len) else { return Vec::new() };
     extents.iter().map(|extent| Extent { file_offset: base + extent.file_offset, ..*extent }).collect()
 }
 
-/// The namenode passes over files that are gone and shows them without links and content.
+/// The error for a file that has been removed. The namenode skips such a file in a commit, and reports it without links
+/// or content.
 fn vanished(attr: &Attr) -> Option<Error> {
     (attr.version == 0 && attr.nlink == 0)
         .then(|| Error::new(ErrorKind::Stale, format!("inode {} has been removed by another client", attr.inode)))

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// After the first; then twice as long each time.
+/// The pause after the first failure. It doubles with each further one.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
-/// What failed longer ago says nothing any more.
+/// Failures that are older than this no longer count.
 const FORGOTTEN: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -19,7 +19,7 @@ pub(super) struct Failing {
 }
 
 impl Failing {
-    /// A chunk has ended. `took`: something was stored in it, or nothing was asked of it.
+    /// Records the end of a chunk. `took` is true if the chunk stored data, or was given none.
     pub fn ended(&mut self, took: bool, now: Instant) {
         if took {
             *self = Failing::default();

@@ -21,11 +21,12 @@ use crate::error::{Error, Result, unexpected_answer};
 use crate::inode::dirty::{Lane, Mark, STREAM_MIN, UPLOAD_MAX};
 use crate::inode::state::{FileState, Inner};
 
-/// How long a write waits at most so that bytes it would replace are stored, for which somebody else waits.
+/// The longest that a write waits for the data that it would replace to be stored, when another caller is waiting for
+/// that data.
 const LET_THROUGH: Duration = Duration::from_secs(1);
 
 impl Client {
-    /// Takes bytes into memory; waits while there are too many.
+    /// Buffers a write. Waits while the buffer is full.
     pub async fn write(self: &Arc<Self>, file: &Arc<FileState>, offset: u64, bytes: Bytes) -> Result<()> {
         require_size(offset, bytes.len() as u64)?;
         let deadline = self.deadline();
@@ -33,7 +34,7 @@ impl Client {
         self.take(file, offset, bytes, deadline).await
     }
 
-    /// `write`, by whoever has the file's `resize`.
+    /// As `write`, for a caller that holds the file's `resize` lock.
     async fn take(
         self: &Arc<Self>,
         file: &Arc<FileState>,
@@ -47,7 +48,7 @@ impl Client {
             let part = bytes.split_to(bytes.len().min(UPLOAD_MAX as usize));
             let len = part.len();
             if file.inner.lock().writes.has_to_let_through(offset, offset + len as u64) {
-                // Without luck the bytes are taken all the same.
+                // The write goes ahead even if the flush fails or times out.
                 let _ = tokio::time::timeout(LET_THROUGH, self.flush(file, deadline)).await;
             }
             let is_reserved = self.reserve_space(file, len, deadline).await?;
@@ -77,7 +78,7 @@ impl Client {
         }
     }
 
-    /// Everything written so far is synced on enough datanodes and committed.
+    /// Waits until everything written so far is synced on enough datanodes and committed.
     pub async fn flush(self: &Arc<Self>, file: &Arc<FileState>, deadline: Deadline) -> Result<()> {
         if !file.inner.lock().writes.is_empty() {
             *self.writes.committer.waiting_call.lock() = dfs_rpc::trace::current();
@@ -125,7 +126,7 @@ impl Client {
         self.flush(file, self.deadline()).await
     }
 
-    /// Appends at the end of the file, across all clients. Returns where.
+    /// Appends at the end of the file, atomically across all clients. Returns the offset.
     pub fn append<'a>(self: &'a Arc<Self>, file: &'a Arc<FileState>, bytes: Bytes) -> Boxed<'a, Result<u64>> {
         Box::pin(async move {
             require_size(0, bytes.len() as u64)?;
@@ -137,7 +138,7 @@ impl Client {
             if bytes.is_empty() {
                 return Ok(file.inner.lock().merged_attr().size_bytes);
             }
-            // What this client wrote before has to be in front of it.
+            // This client's earlier writes must come before the append.
             if !file.inner.lock().writes.is_empty() {
                 self.flush(file, deadline).await?;
             }
@@ -146,7 +147,7 @@ impl Client {
                 let attr = self.append_once(file, &bytes, deadline).await;
                 match attr {
                     Ok(attr) => return Ok(attr.size_bytes.saturating_sub(len)),
-                    // The chunk was not ours any more: nothing has been committed.
+                    // The session no longer owned the chunk, so nothing was committed.
                     Err(error) if error.kind == ErrorKind::StaleEpoch && !deadline.passed() => {}
                     Err(error) if error.kind == ErrorKind::CapabilityExpired && !deadline.passed() => {
                         file.inner.lock().drop_grants();
@@ -158,7 +159,7 @@ impl Client {
         })
     }
 
-    /// Cuts or extends the file.
+    /// Truncates or extends the file.
     pub fn set_size<'a>(
         self: &'a Arc<Self>,
         caller: &'a Caller,
@@ -186,7 +187,7 @@ impl Client {
             if let Some(new_size) = &new_size {
                 let size = **new_size;
                 if !through_handle && file.inner.lock().writes.end() > size {
-                    // Bytes are dropped only for a caller that may do that.
+                    // Drop buffered data only for a caller that may write the file.
                     self.query(caller, Query::Access { inode: file.inode, mask: 2 }).await?;
                 }
                 dropped = {
@@ -204,7 +205,7 @@ impl Client {
             if let Err(error) = &changed
                 && dropped > 0
             {
-                // The file was perhaps not cut, and the writer of these bytes expects them to be in it.
+                // The truncation may not have happened, and the writer expects the dropped data to be in the file.
                 let error = error.clone().context("written data was discarded for a truncation that then failed");
                 self.record_cut_data(file, &error);
                 file.inner.lock().failures.note(error);
@@ -213,7 +214,8 @@ impl Client {
         })
     }
 
-    /// Commits what was written, and then has the namenode change attributes, by whoever has the file's `resize`.
+    /// Commits the buffered writes, and then asks the namenode to change the attributes. The caller holds the file's
+    /// `resize` lock.
     async fn change_attr(
         self: &Arc<Self>,
         caller: &Caller,
@@ -241,7 +243,7 @@ impl Client {
                     return Ok(inner.merged_attr());
                 }
                 Ok(_) => return Err(unexpected_answer("SetAttr")),
-                // Its key has been retired, or its session is over: the file is opened again.
+                // The grant's key has been retired or its session has ended, so reopen the file.
                 Err(error) if through_handle && is_outdated(error.kind) && !deadline.passed() => {
                     file.inner.lock().drop_grants();
                 }
@@ -250,7 +252,7 @@ impl Client {
         }
     }
 
-    /// Has everything sent that was written so far; and how often bytes were lost before that.
+    /// Starts to upload everything written so far. Returns a mark for those writes, and the number of earlier failures.
     pub(crate) fn force(self: &Arc<Self>, file: &Arc<FileState>) -> (Mark, u64) {
         let (mark, failures) = {
             let mut inner = file.inner.lock();
@@ -260,9 +262,8 @@ impl Client {
         (mark, failures)
     }
 
-    /// Waits until `done`, or until more bytes were lost than those `failures`. The deadline begins anew whenever fewer
-    /// bytes up to the mark have still to be sent than ever before: over a slow link many of them take long, and
-    /// nothing is wrong.
+    /// Waits until `done`, or until the file has had more than `failures` failures. The deadline restarts whenever the
+    /// unsent bytes up to the mark reach a new minimum, because a large upload over a slow link is not an error.
     pub(super) async fn wait(
         self: &Arc<Self>,
         file: &Arc<FileState>,
@@ -301,7 +302,7 @@ impl Client {
         }
     }
 
-    /// Takes room for bytes; it is given back when they are committed.
+    /// Reserves space in the write buffer. The commit of the data frees it.
     pub(super) async fn reserve(self: &Arc<Self>, file: &FileState, len: usize, deadline: Deadline) -> Result<()> {
         let budget = &self.writes.budget;
         let is_small = || {
@@ -340,7 +341,7 @@ impl Client {
         deadline.bound("committing the append", answer).await?.map_err(gone)?
     }
 
-    /// Writes and syncs one piece, however many chunks fail under it.
+    /// Writes and syncs one piece, and moves to a new chunk whenever one fails.
     pub(crate) async fn store(self: &Arc<Self>, file: &Arc<FileState>, lane: Lane, part: &Bytes) -> Result<Stored> {
         let replication = file.inner.lock().attr.replication;
         let pack = self.writes.pack(replication);
@@ -379,12 +380,13 @@ impl Inner {
     }
 }
 
-/// Of a file with many extents only a piece is cut so far, and nothing else is done.
+/// Whether the leader has done only part of a truncation, as it does for a file with many extents. It has then changed
+/// nothing else yet.
 pub(crate) fn is_part(set: &SetAttr, after: &Attr) -> bool {
     set.size_bytes.is_some_and(|wanted| after.size_bytes > wanted)
 }
 
-/// The grant that came along is no longer good; another one may be.
+/// Whether the request's grant is no longer valid, so that a new one may succeed.
 pub(super) fn is_outdated(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::CapabilityExpired | ErrorKind::SessionExpired)
 }
@@ -399,7 +401,7 @@ pub(super) fn require_size(offset: u64, len: u64) -> Result<()> {
     }
 }
 
-/// While it lives, what the file sends last is synced at once.
+/// While this guard lives, the file's last upload is synced at once.
 pub(crate) struct Syncing<'a> {
     file: &'a FileState,
 }

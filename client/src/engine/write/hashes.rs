@@ -14,7 +14,7 @@ use crate::engine::client::Client;
 use crate::inode::content_hash::CommitHash;
 use crate::inode::state::FileState;
 
-/// Other tasks get a turn after so many bytes are hashed: a millisecond or two.
+/// The task yields after hashing this many bytes, which takes a millisecond or two.
 const YIELD_BYTES: usize = 4 << 20;
 
 /// The unit of work for a hashing thread: 1 MiB.

@@ -55,7 +55,7 @@ impl Client {
         }
         let writers: Vec<_> =
             ends.into_iter().filter_map(|(chunk, end)| Some((self.writes.writer(chunk)?, end))).collect();
-        // The bytes of a chunk that fails here are uploaded again, and go with a later sequence.
+        // The data of a chunk that fails here is uploaded again, and goes with a later batch.
         let syncs = join_all(writers.iter().map(|(writer, end)| writer.sync(*end)));
         deadline().bound("syncing closed files", syncs).await?;
         Ok(())
@@ -90,7 +90,7 @@ impl JointCommit {
         self.batch.entries.iter().map(|entry| entry.commit.mtime)
     }
 
-    /// The namenode has applied the sequence, and the files now have these attributes.
+    /// The namenode has applied the batch, and the files now have these attributes.
     pub fn committed(self, client: &Arc<Client>, attrs: Vec<Attr>) {
         self.batch.handle_committed(&self.lens);
         client.committed(self.batch, attrs);
@@ -107,7 +107,7 @@ impl JointCommit {
     }
 }
 
-/// The namenode cannot have signed a grant for a file that a sequence creates, and needs none in a step.
+/// The namenode cannot have signed a grant for a file that the same batch creates, and needs none in a step.
 pub(super) fn unsigned_grant(inode: InodeId, session: SessionId) -> Grant {
     Grant { inode, session, read: false, write: true, key: 0, mac: [0; 32] }
 }

@@ -1,6 +1,6 @@
 //! Journals. If a file gets frequent small syncs, the client writes their data to a dedicated chunk, each after a
-//! record ("note") that gives its place in the file. `fsync` then waits only for datanodes, and the next flush or
-//! write-back commits the data. `namenode/CONSISTENCY.md`, section 4.1, shows why no acknowledged write is lost.
+//! record that gives its place in the file. `fsync` then waits only for datanodes, and the next flush or write-back
+//! commits the data. `namenode/CONSISTENCY.md`, section 4.1, shows why no acknowledged write is lost.
 //!
 //! A journal comes with the delegation of the file's size, and ends when `delegation` returns that.
 
@@ -26,7 +26,7 @@ use crate::inode::dirty::{Noting, UploadId};
 use crate::inode::state::{FileState, Journal, Keeping};
 use crate::rights::delegations::Kind;
 
-/// Files with a journal at one time: each has append streams of its own.
+/// The most files that have a journal at one time. Each needs its own append streams.
 const JOURNALS_MAX: usize = 16;
 
 /// Whether the file has a journal, or is about to get one.
@@ -57,7 +57,7 @@ impl Client {
         // The data must not survive a crash without an earlier change of the file's permissions.
         syncs::await_names(self).await?;
         let deadline = self.deadline();
-        // Whoever changes the file's size ends the journal first.
+        // A task that changes the file's size ends the journal first.
         let Ok(_shared) = file.resize.try_read() else { return Ok(false) };
         let mut keeping = deadline.bound("waiting for another sync of the file", file.keeping.lock()).await?;
         let current = self.sessions.current().map(|session| session.id());
@@ -67,7 +67,7 @@ impl Client {
         let writer = journal.writer.clone();
         let (noting, version, mtime) = {
             let mut inner = file.inner.lock();
-            // Behind ever new notes a commit would wait for ever for the replicas that trail.
+            // If new records kept coming, a commit would wait for ever for the lagging replicas.
             if inner.wants_commit() {
                 return Ok(false);
             }
@@ -88,7 +88,8 @@ impl Client {
         }
     }
 
-    /// Whether the note and its bytes are synced in the journal, and the next commit takes them in.
+    /// Writes a record and its data. Returns whether both are synced in the journal, so that the next commit includes
+    /// them.
     async fn put_note(
         self: &Arc<Self>,
         file: &Arc<FileState>,
@@ -97,7 +98,8 @@ impl Client {
         note: &Note,
         mut bytes: Vec<Bytes>,
     ) -> bool {
-        // Whatever becomes of it, also if nobody waits any more: what is not promised is stored like other bytes.
+        // Whatever the outcome, and even if the caller stops waiting, data that is not journaled is uploaded like other
+        // data.
         let _settled = Settled { client: self, file, id };
         let Ok(head) = note.encode() else { return false };
         let (head_len, len) = (head.len() as u32, bytes.iter().map(Bytes::len).sum::<usize>() as u32);
@@ -111,7 +113,7 @@ impl Client {
             return false;
         }
         let mut inner = file.inner.lock();
-        // A commit that has begun meanwhile has made it void.
+        // A commit that has begun meanwhile makes the record void.
         let noted = inner.writes.is_noting(id)
             && writer.promise(end)
             && inner.writes.handle_noted(id, writer.chunk(), stored.at + head_len);
@@ -122,7 +124,7 @@ impl Client {
         noted
     }
 
-    /// A sync has had to commit: perhaps the file is worth a journal.
+    /// Counts a sync that had to commit, and starts a journal if that happens often.
     pub(super) async fn synced_by_commit(self: &Arc<Self>, file: &Arc<FileState>) {
         let may_journal = self.private.is_wanted() || file.inner.lock().leased_in.is_some();
         if !may_journal || is_journaled(self, file.inode) {
@@ -144,7 +146,7 @@ impl Client {
         let _shared = deadline.bound("waiting for a change of the file's size", file.resize.read()).await?;
         let _no_append = deadline.bound("waiting for an append to the file", file.appending.lock()).await?;
         let mut keeping = deadline.bound("waiting for a sync of the file", file.keeping.lock()).await?;
-        // An append that nobody waits for any more may still be committed, and make notes void.
+        // An append whose caller has stopped waiting may still be committed, which would make journal records void.
         let in_use = file.inner.lock().handles > 0 && file.appends.load(Ordering::Acquire) == 0;
         if keeping.journal.is_some() || !in_use {
             return Ok(());
@@ -163,7 +165,7 @@ impl Client {
             return Ok(());
         };
         self.rights.with(|table| table.set_in_use(Kind::Size, file.inode, true));
-        // Its nodes make it meanwhile.
+        // The datanodes create the chunk while the request is in flight.
         let writer = self.start_writer(location.clone(), Shape::FanOut, required);
         let begun = self.send_mutation(&session, &ON_BEHALF_OF_GRANTS, op, qualifier.as_ref(), deadline).await;
         let attr = match begun {
@@ -193,7 +195,7 @@ impl Client {
     }
 }
 
-/// When it goes, an upload that was not acknowledged is due again.
+/// When this guard is dropped, an upload that was not acknowledged becomes due again.
 struct Settled<'a> {
     client: &'a Arc<Client>,
     file: &'a Arc<FileState>,

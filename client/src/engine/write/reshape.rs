@@ -19,7 +19,7 @@ use crate::inode::dirty::UPLOAD_MAX;
 use crate::inode::state::FileState;
 use crate::mode::Fallocate;
 
-/// Ranges shorter than this are copied: an extent for good costs more than writing the bytes again.
+/// Shorter ranges are copied, because a permanent extra extent costs more than writing the bytes again.
 const SHARE_MIN: u64 = 4 << 10;
 
 /// Bytes copied through this client before it asks again whether what follows can be shared.
@@ -39,7 +39,7 @@ impl Client {
         let _alone = deadline.bound("waiting for writes to the file to finish", file.resize.write()).await?;
         self.end_journal(file, deadline).await?;
         if how.zero {
-            // Also what is to be taken away again: its end may be the end of the file.
+            // Also commit the data that is about to be zeroed, because it may determine the file's size.
             self.flush(file, deadline).await?;
         }
         let mut done = 0;
@@ -69,7 +69,7 @@ impl Client {
         Ok(())
     }
 
-    /// Shares or copies the front of the range. 0 only at the end of the source.
+    /// Shares or copies a prefix of the range, and returns its length. That is 0 only at the end of the source.
     pub async fn copy_range(
         self: &Arc<Self>,
         caller: &Caller,
@@ -95,9 +95,9 @@ impl Client {
             if shared > 0 {
                 return Ok(shared);
             }
-            // What is copied byte by byte would make a hole real.
+            // Copying byte by byte would fill a hole with data.
             let data = from.client.seek_data(&from.file, source_offset).await?;
-            // Not `end`: it may have been heard only now that somebody has cut the file.
+            // Do not use `end`: the client may have only just learned that the file was truncated.
             let data = data.unwrap_or_else(|| from.file.inner.lock().merged_attr().size_bytes);
             let hole = data.saturating_sub(source_offset).min(left);
             if hole > 0 {
@@ -108,7 +108,7 @@ impl Client {
         self.copy(from, source_offset, to, offset, left.min(COPY_MAX)).await
     }
 
-    /// How much of the front of the range is shared now; 0 if that may not be.
+    /// Shares a prefix of the range, and returns its length. Returns 0 if sharing is not possible.
     pub async fn share(
         self: &Arc<Self>,
         caller: &Caller,
@@ -124,7 +124,7 @@ impl Client {
         }
         let from = &from.file;
         let deadline = self.deadline();
-        // Only one of the two files is locked, so that copies to and fro do not wait for each other.
+        // Lock only one of the two files, so that copies in opposite directions cannot deadlock.
         let _alone = deadline.bound("waiting for writes to the file to finish", to.resize.write()).await?;
         self.end_journal(to, deadline).await?;
         for file in [from, to] {
@@ -149,7 +149,7 @@ impl Client {
         }
     }
 
-    /// One command; how much of its range is done.
+    /// Sends one command, and returns how much of its range the leader has done.
     async fn ranged(self: &Arc<Self>, caller: &Caller, file: &FileState, op: Op) -> Result<u64> {
         match self.mutate(caller, op).await? {
             OpReply::Ranged { attr, done_bytes } => {
@@ -185,8 +185,8 @@ impl Client {
     }
 }
 
-/// If the error is that grants are no longer good, because their key has been retired or their session is over, the
-/// files are opened again for the next try.
+/// If the error says that the grants are invalid, because their key has been retired or their session has ended, makes
+/// the next attempt reopen the files.
 fn open_again(error: Error, files: &[&Arc<FileState>], deadline: Deadline) -> Result<()> {
     if !is_outdated(error.kind) || deadline.passed() {
         return Err(error);

@@ -11,8 +11,8 @@ use crate::inode::dirty::Lane;
 use crate::inode::state::{FileState, Slot};
 
 impl Slot {
-    /// Appends a piece to the slot's chunk, or to a new one if that takes no more. On an error it is
-    /// nowhere.
+    /// Appends a piece to the slot's chunk, or to a new chunk if that one is full or closed. After an error, no chunk
+    /// has the piece.
     pub async fn append(&self, client: &Arc<Client>, lane: Lane, replication: u8, mut piece: Piece) -> Result<()> {
         let mut slot = self.writer.lock().await;
         loop {

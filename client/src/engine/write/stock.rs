@@ -19,16 +19,16 @@ use crate::engine::write::upload::ON_BEHALF_OF_GRANTS;
 use crate::error::{Error, Result, unexpected_answer};
 use crate::rights::delegations::Kind;
 
-/// Chunks kept ahead for each number of copies.
+/// The number of preallocated chunks for each replication factor.
 const AHEAD: usize = 1;
 
-/// A chunk that nobody has begun with for so long is given back: a datanode that is to leave has to wait for it.
+/// A chunk that stays unused for this long is returned, because it delays the removal of a datanode.
 const UNUSED: Duration = Duration::from_secs(10);
 
-/// A chunk whose capability ends sooner is not begun with.
+/// The client does not start a chunk whose capability expires sooner than this.
 const CAPABILITY_MARGIN_S: i64 = 60;
 
-/// How long "no room" is taken for a passing state, such as nodes that are just restarting.
+/// How long a lack of space counts as temporary, as it is while datanodes restart.
 const NO_SPACE_PATIENCE: Duration = Duration::from_secs(10);
 
 const PAUSE: Duration = Duration::from_millis(500);
@@ -40,22 +40,23 @@ pub(crate) struct Stock {
     no_space: Mutex<NoSpace>,
 }
 
-/// For how long there has been no room, whoever asked. Writers wait for a chunk one after the other: if each of them
-/// were patient by himself, the fourth would come to his deadline, and not hear that the disks are full.
+/// Tracks how long the cluster has had no space, for all writers together. Writers wait for a chunk one after the
+/// other. If each had its own grace period, the fourth would reach its deadline and never learn that the disks are
+/// full.
 #[derive(Default)]
 struct NoSpace {
     since_and_last: Option<(Instant, Instant)>,
 }
 
 impl NoSpace {
-    /// There was no room just now. Whether that may still pass by itself.
+    /// Records a refusal for lack of space. Returns whether that may still be temporary.
     fn may_pass(&mut self, now: Instant) -> bool {
         let since = self.since(now).unwrap_or(now);
         self.since_and_last = Some((since, now));
         now.saturating_duration_since(since) < NO_SPACE_PATIENCE
     }
 
-    /// Since when there has been none. What nobody has asked for lately may have changed.
+    /// When the lack of space began. `None` if there was no recent refusal, because space may have been freed since.
     fn since(&self, now: Instant) -> Option<Instant> {
         let recent = |(_, last): &(Instant, Instant)| now.saturating_duration_since(*last) < NO_SPACE_PATIENCE;
         self.since_and_last.filter(recent).map(|(since, _)| since)
@@ -67,7 +68,7 @@ impl NoSpace {
 }
 
 impl Stock {
-    /// Whether somebody was refused a chunk for want of room, and nobody has got one since.
+    /// Whether the leader has refused a chunk for lack of space, and has allocated none since.
     pub fn lacks_room(&self) -> bool {
         self.no_space.lock().since(Instant::now()).is_some()
     }
@@ -89,7 +90,7 @@ impl Stock {
         self.chunks.lock().drain().flat_map(|(_, chunks)| chunks).map(|(chunk, _)| chunk).collect()
     }
 
-    /// A usable chunk that lies on none of the suspects, and those that are not usable.
+    /// Returns a usable chunk that has no replica on a suspected datanode, and the chunks that are not usable.
     fn take(&self, replication: u8, suspects: &[NodeId]) -> (Option<ChunkLocation>, Vec<ChunkLocation>) {
         let soon = now().secs + CAPABILITY_MARGIN_S;
         let mut unfit = Vec::new();
@@ -104,7 +105,7 @@ impl Stock {
         (None, unfit)
     }
 
-    /// Chunks that nobody has begun with for long.
+    /// Takes the chunks that have been unused for too long.
     fn take_unused(&self, now: Instant) -> Vec<ChunkLocation> {
         let mut chunks = self.chunks.lock();
         let unused = |since: Instant| now.saturating_duration_since(since) >= UNUSED;
@@ -114,8 +115,8 @@ impl Stock {
 }
 
 impl Client {
-    /// A new chunk for `replication` copies on at least as many nodes as an acknowledgement needs. Goes on
-    /// trying while there are too few.
+    /// A new chunk for `replication` replicas, on at least as many datanodes as an acknowledgement needs. Keeps trying
+    /// while there are too few.
     pub async fn new_chunk(self: &Arc<Self>, replication: u8, ahead: bool) -> Result<ChunkLocation> {
         let suspects = self.datanodes.health.suspects();
         let (chunk, unfit) = self.writes.stock.take(replication, &suspects);
@@ -171,7 +172,7 @@ impl Client {
         Ok(chunk)
     }
 
-    /// Copies that must have a byte before it counts as written.
+    /// The number of replicas that must have a byte before it counts as written.
     pub async fn required_copies(self: &Arc<Self>, replication: u8) -> Result<usize> {
         let session = self.session(Deadline::of(&self.options)).await?;
         Ok(usize::from(session.min_copies().min(replication)).max(1))
@@ -200,20 +201,19 @@ impl Client {
         }
         let client = self.clone();
         tokio::spawn(async move {
-            // Without luck here the writer asks again itself when it needs a chunk.
+            // After a failure, the writer asks again itself when it needs a chunk.
             if let Ok(chunk) = client.allocate(replication).await {
                 client.writes.stock.chunks.lock().entry(replication).or_default().push((chunk, Instant::now()));
             }
         });
     }
 
-    /// To be called again and again.
+    /// Called periodically.
     pub(super) fn give_unused_chunks_back(self: &Arc<Self>) {
         self.give_back(self.writes.stock.take_unused(Instant::now()));
     }
 
-    /// Seals chunks that nobody has begun with, by which they are deleted. What fails here is done at the end of the
-    /// session.
+    /// Seals unused chunks, which deletes them. The end of the session does that for any that fail here.
     pub(super) fn give_back(self: &Arc<Self>, chunks: Vec<ChunkLocation>) {
         if chunks.is_empty() {
             return;
@@ -252,10 +252,10 @@ mod tests {
         let start = Instant::now();
         let mut no_space = NoSpace::default();
         let mut may_pass = |after_s| no_space.may_pass(start + Duration::from_secs(after_s));
-        // One waits; another one comes in the middle of it; a third when the patience is over.
+        // One writer waits, a second arrives during the grace period, and a third at its end.
         assert!(may_pass(0) && may_pass(5) && may_pass(9));
         assert!(!may_pass(10) && !may_pass(11) && !may_pass(20));
-        // Nobody has asked for a while.
+        // No writer has asked for a while.
         assert!(may_pass(30) && may_pass(39) && !may_pass(40));
     }
 

@@ -23,31 +23,29 @@ use crate::inode::state::{FileState, Inner};
 use crate::recorder::Fact;
 use crate::rights::delegations::Kind;
 
-/// How often files with uncommitted bytes are looked at: what was there already at the last look is
-/// stored. So a crash of the client loses at most two seconds of writes that nobody flushed.
+/// The period of the write-back clock. Each tick stores the data that was already buffered at the previous one, so a
+/// client crash loses at most two seconds of unflushed writes.
 const CLOCK: Duration = Duration::from_secs(1);
 
-/// Bytes that the clock has found so long ago, and that are not committed, say that the cluster does not keep up, or
-/// does not answer.
+/// If data is still uncommitted this long after a tick has found it, the cluster is not keeping up or not answering.
 const LATE: Duration = Duration::from_secs(3);
 
-/// A chunk without appends for so long is sealed: only sealed chunks are repaired when a node dies.
+/// A chunk without appends for this long is sealed, because only sealed chunks are repaired when a datanode dies.
 const CHUNK_IDLE: Duration = Duration::from_secs(3);
 
-/// Acknowledged bytes of one file that are committed without a flush, so that memory is set free. Each commit has the
-/// disks of all namenodes sync, which may be the disks that the bytes go to.
+/// A file's acknowledged data is committed without a flush at this size, to free memory. Each commit syncs the disks of
+/// all namenodes, which may be the disks that receive the data.
 const COMMIT_BYTES: u64 = 64 << 20;
 
-/// Moments at which somebody wanted a file committed, and it is not yet. With more the latest take the place of each
-/// other.
+/// The most pending commit marks of one file. Beyond this number, each new mark replaces the latest one.
 const COMMIT_MARKS_MAX: usize = 16;
 
-/// Pause of an uploader that got no chunk.
+/// The pause after an uploader has failed to get a chunk.
 const RETRY: Duration = Duration::from_millis(500);
 
 impl Inner {
-    /// At a tick of the writeback clock: for how long bytes have waited that an earlier one has found. Zero if those
-    /// are committed and others have come; `None` if there were none.
+    /// Called at each tick of the write-back clock. Returns how long the data that an earlier tick found has been
+    /// waiting. That is zero if it is committed and newer data has come, and `None` if no earlier tick found any.
     fn age(&mut self, now: Instant) -> Option<Duration> {
         let before = self.aged.take();
         let waiting = before.filter(|(mark, _)| !self.writes.is_done(*mark));
@@ -56,22 +54,22 @@ impl Inner {
         before.map(|_| now.duration_since(since))
     }
 
-    /// Whether the namenode has just said that another client has the file for itself.
+    /// Whether the namenode has just reported that the file is delegated to another client.
     pub(super) fn commit_rests(&self) -> bool {
         self.commit_after.is_some_and(|after| Instant::now() < after)
     }
 
-    /// Whether a replica of the journal has yet to get what the next commit would take in.
+    /// Whether a replica of the journal still lacks data that the next commit would include.
     pub(super) fn promise_trails(&self) -> bool {
         self.writes.has_promises() && self.promised_by.upgrade().is_some_and(|journal| journal.holds_up_commit())
     }
 
-    /// The session is over, and the namenodes put into the file what was promised. `false` if that is not all that there
-    /// was.
+    /// Leaves the journaled data to the namenodes, which replay it after the end of the session. Returns `false` if the
+    /// file has other uncommitted data.
     fn leave_promises(&mut self) -> bool {
         let left = self.writes.is_promised();
         if left {
-            // What is there now is asked for when somebody reads it.
+            // The next read fetches the file's new extents.
             self.attr.size_bytes = self.attr.size_bytes.max(self.writes.end());
             self.map.clear();
             self.blocks.clear();
@@ -79,7 +77,7 @@ impl Inner {
         left
     }
 
-    /// Has what was written up to the mark committed as soon as all of it is acknowledged.
+    /// Requests a commit of the writes up to the mark, as soon as all of them are acknowledged.
     pub(super) fn commit_up_to(&mut self, mark: Mark) {
         self.commit_marks.retain(|mark| !self.writes.is_done(*mark));
         if self.commit_marks.len() >= COMMIT_MARKS_MAX {
@@ -88,13 +86,13 @@ impl Inner {
         self.commit_marks.push_back(mark);
     }
 
-    /// Whether what is acknowledged is to be committed now: a good deal of it, or all of what somebody waits for. Not
-    /// each acknowledged piece by itself, which costs a round through the group.
+    /// Whether to commit the acknowledged data now, because there is a lot of it, or it includes all that a caller
+    /// waits for. Committing each acknowledged piece separately would cost a Raft round for each.
     pub(super) fn wants_commit(&mut self) -> bool {
         while self.commit_marks.front().is_some_and(|mark| self.writes.is_done(*mark)) {
             self.commit_marks.pop_front();
         }
-        // They only grow: where the first one is not reached, no other is.
+        // The marks increase, so if the first is not reached, no other is.
         let waited_for = |mark: &Mark| self.writes.is_uploaded(*mark);
         self.writes.has_committable()
             && (self.writes.acked_bytes() >= COMMIT_BYTES
@@ -104,7 +102,7 @@ impl Inner {
 }
 
 impl Client {
-    /// Sees to it that what is due is uploaded.
+    /// Makes sure that a task uploads the data that is due.
     pub fn kick_uploader(self: &Arc<Self>, file: &Arc<FileState>) {
         let start = {
             let mut inner = file.inner.lock();
@@ -118,7 +116,7 @@ impl Client {
         }
     }
 
-    /// Stores what the file has, without anybody waiting for it.
+    /// Starts to store the file's buffered data in the background.
     pub fn start_writeback(self: &Arc<Self>, file: &Arc<FileState>) {
         {
             let mut inner = file.inner.lock();
@@ -149,7 +147,7 @@ impl Client {
         }
     }
 
-    /// Drops what the file has not committed.
+    /// Drops the file's uncommitted data.
     pub fn discard(&self, file: &Arc<FileState>) {
         self.discard_locked(file, file.inner.lock());
     }
@@ -162,11 +160,11 @@ impl Client {
         file.progress.notify_waiters();
     }
 
-    /// Drops what the file has not committed, which every descriptor is told by its next write, flush or sync.
+    /// Drops the file's uncommitted data. Every descriptor reports that at its next write, flush or sync.
     pub(crate) fn fail_file(&self, file: &Arc<FileState>, error: &Error) {
         let _dropping = self.losses.dropping.lock();
         file.inner.lock().failures.note(error.clone());
-        // Either what is lent has these bytes, and is taken back, or it has not.
+        // The kernel's cached attributes either include this data and are invalidated below, or do not include it.
         let unsaved = self.private.lose_data(|| self.take_unsaved(file));
         self.data_lost(unsaved, error);
         self.watch.lent.take_back_soon(vec![file.inode]);
@@ -238,7 +236,7 @@ impl Client {
 
     async fn no_chunk(self: &Arc<Self>, file: &Arc<FileState>, upload: UploadId, error: Error) {
         if error.kind.retryable() || error.kind == ErrorKind::SessionExpired {
-            // Whoever waits has a deadline of its own. The bytes stay and are tried again.
+            // Each waiting caller has its own deadline. The data stays buffered, and the client retries.
             debug!(inode = %file.inode, %error, "upload delayed; will retry");
             file.inner.lock().writes.handle_failure(upload);
             tokio::time::sleep(RETRY).await;
@@ -257,8 +255,8 @@ impl Client {
         }
     }
 
-    /// Everything under way is given up: the session that it belongs to is over. `take` empties the buffer of each file
-    /// whose data the namenodes do not have.
+    /// Abandons all writes in progress, because their session has ended. `take` empties the buffer of each file whose
+    /// data the namenodes do not have.
     pub fn abandon_writes(self: &Arc<Self>, error: &Error, mut take: impl FnMut(&Arc<FileState>)) {
         let writers: Vec<_> = self.writes.writers.lock().drain().map(|(_, writer)| writer).collect();
         self.writes.stock.clear();
@@ -268,7 +266,7 @@ impl Client {
         for file in self.rights.inodes(Kind::Size).into_iter().filter_map(|inode| self.files.get(inode)) {
             file.inner.lock().delegation.end(0, Instant::now());
         }
-        // Before the chunks end: otherwise their bytes would be sent again.
+        // Do this before the chunks end, or their data would be sent again.
         for file in self.writes.dirty_files() {
             let left = file.inner.lock().leave_promises();
             if left { self.discard(&file) } else { take(&file) }
@@ -306,10 +304,11 @@ impl Client {
         for file in self.writes.dirty_files() {
             let mut inner = file.inner.lock();
             let age = inner.age(now);
-            // Whoever is still writing a large file has always some that are as old as the link is slow.
+            // Only closed files count. A large file that is still being written always has old data if the link is
+            // slow.
             late |= inner.handles == 0 && age.is_some_and(|age| age >= LATE);
             if age.is_some() {
-                // As if somebody waited: what is overwritten all the time has to be stored as well.
+                // Act as if a caller waited, so that constantly overwritten data is stored too.
                 inner.writes.force();
             }
             drop(inner);
@@ -333,8 +332,8 @@ impl Client {
         }
     }
 
-    /// Everything that was written so far, to whatever file, is on enough datanodes and committed. Returns the first
-    /// error that lost bytes.
+    /// Waits until everything written so far, to any file, is on enough datanodes and committed. Returns the first
+    /// error that lost data.
     pub fn flush_all(self: &Arc<Self>, deadline: Deadline) -> Boxed<'_, Result<()>> {
         Box::pin(async move {
             let files = self.writes.dirty_files();
@@ -361,10 +360,10 @@ impl Client {
         is_done
     }
 
-    /// Stores everything and ends the append streams. What is on datanodes and committed by then needs no
-    /// more of them: the end of the session seals their chunks. Returns the first error that lost bytes.
+    /// Stores everything and ends the append streams. Committed data no longer needs them, because the end of the
+    /// session seals the chunks. Returns the first error that lost data.
     pub async fn drain_writes(self: &Arc<Self>) -> Result<()> {
-        // Also of a `hard` client: who stops it wants it to end.
+        // The deadline also applies to a `hard` client, because a shutdown must finish.
         let deadline = Deadline::after(self.options.op_deadline);
         let flushed = self.flush_all(deadline).await;
         // The leader replays a journal that outlives the session.
@@ -380,5 +379,5 @@ impl Client {
     }
 }
 
-/// Commits and allocations act for files opened by many callers; grants prove what they may.
+/// Commits and allocations act for files that many callers have opened, and the grants prove their permissions.
 pub(super) static ON_BEHALF_OF_GRANTS: Caller = Caller::ROOT;

@@ -7,7 +7,7 @@ use dfs_proto::{ChunkId, Extent};
 
 use super::{Commit, Mark, Place, Segment, WriteState};
 
-/// What bounds one commit of one file.
+/// The limits on one commit of one file.
 pub(crate) struct Limits<F> {
     pub extents_max: usize,
     /// The size of the file at the namenode.
@@ -35,10 +35,11 @@ impl WriteState {
         ends
     }
 
-    /// Starts a commit of acknowledged, durable bytes. Empty if there are none, or if a commit is under way.
+    /// Starts a commit of acknowledged, durable bytes. Returns no extents if there are no such bytes, or if a commit is
+    /// in flight.
     ///
-    /// The commit does not extend the file past an earlier write that it leaves out: after a crash, that write would read as
-    /// zeros.
+    /// The commit does not extend the file past an earlier write that it leaves out: after a crash, that write would
+    /// read as zeros.
     pub fn take_commit(&mut self, limits: Limits<impl Fn(ChunkId) -> u32>) -> Vec<Extent> {
         let mut extents: Vec<Extent> = Vec::new();
         let Some(extents_max) = self.promises.room_beside(limits.extents_max) else { return extents };
@@ -88,7 +89,8 @@ impl WriteState {
         extents
     }
 
-    /// The bytes of the commit under way, by file offset. `None` if it includes journaled bytes that are no longer in memory.
+    /// The bytes of the commit in flight, by file offset. `None` if it includes journaled bytes that are no longer in
+    /// memory.
     pub fn commit_bytes(&self) -> Option<Vec<(u64, Bytes)>> {
         let committing = self.segments.iter().filter(|(_, segment)| segment.is_committing());
         let pieces: Vec<_> = committing.map(|(at, segment)| (*at, segment.data.slice(0, segment.data.len()))).collect();
@@ -96,7 +98,7 @@ impl WriteState {
         (pieces.iter().map(|(_, bytes)| bytes.len() as u64).sum::<u64>() == expected).then_some(pieces)
     }
 
-    /// Whether everything written up to the mark is committed, or is part of the commit under way.
+    /// Whether everything written up to the mark is committed, or is part of the commit in flight.
     pub fn is_taken(&self, mark: Mark) -> bool {
         self.segments.values().all(|segment| segment.sequence > mark.0 || segment.is_committing())
             && !self.promises.are_older_than(mark)
@@ -109,7 +111,7 @@ impl WriteState {
         overlapping.filter(|(_, segment)| !segment.is_committing()).map(|(_, segment)| segment.first_write).min()
     }
 
-    /// The commit is in the file. Returns the bytes set free and the extents that were committed.
+    /// Handles a successful commit. Returns the number of bytes freed and the extents that were committed.
     pub fn handle_committed(&mut self) -> (u64, Vec<Extent>) {
         let Some(commit) = self.commit.take() else { return (0, Vec::new()) };
         self.sent_times = Vec::new();
@@ -128,11 +130,11 @@ impl WriteState {
     /// waits for the new bytes.
     pub fn handle_refused(&mut self) {
         if let Some(commit) = self.commit.take().filter(|commit| !commit.is_discarded) {
-            // What was promised is committed by the next one, also where newer bytes lie over it.
+            // The next commit includes the journaled data, even where newer writes cover it.
             for extent in commit.extents.iter().filter(|extent| !commit.promises.are_in(extent.chunk)) {
                 self.inherit(extent.file_offset, extent.file_end(), commit.oldest);
             }
-            // No note is made while a commit is under way.
+            // The client writes no journal record while a commit is in flight.
             self.promises = commit.promises;
         }
         for segment in self.segments.values_mut() {

@@ -10,26 +10,27 @@ use super::{Mark, Place, STREAM_MIN, UploadId, WriteState};
 /// What an `fsync` of a file with a journal has to do.
 #[derive(Debug)]
 pub(crate) enum Noting {
-    /// All that was written is in the journal.
+    /// All written data is already in the journal.
     Nothing,
-    /// These ranges, with their bytes, are to go there behind a note.
+    /// The caller must write a record to the journal, followed by the bytes of these ranges.
     Note {
         id: UploadId,
         /// File offset and length.
         ranges: Vec<(u64, u32)>,
         bytes: Vec<Bytes>,
     },
-    /// It has to commit: there is too much for a note, or something else is on its way.
+    /// The caller must commit, because the data is too large for a record or another write to the cluster is in
+    /// progress.
     Commit,
 }
 
-/// What notes say, and no commit has taken in: by the newest of them for each byte.
+/// The journaled extents that no commit has included yet. For each byte, the newest record counts.
 #[derive(Default, Debug)]
 pub(crate) struct Promises {
     extents: ExtentSet,
-    /// In all notes.
+    /// The number of ranges in all records.
     ranges: usize,
-    /// Everything up to here had been written when the oldest was made.
+    /// The sequence number of the latest write when the oldest record was made.
     pub(super) since: u64,
 }
 
@@ -50,8 +51,8 @@ impl Promises {
         !self.is_empty() && self.since <= mark.0
     }
 
-    /// Extents that a commit of `extents_max` has room for beside these, each of which may cut one in two. `None` if
-    /// they do not fit.
+    /// How many other extents fit in a commit of `extents_max` extents, given that each may split a journaled extent in
+    /// two. `None` if the journaled extents do not fit.
     pub(super) fn room_beside(&self, extents_max: usize) -> Option<usize> {
         match self.extents.len() {
             0 => Some(extents_max),
@@ -59,7 +60,7 @@ impl Promises {
         }
     }
 
-    /// All of them, where no newer extent lies over them, and these.
+    /// The journaled extents with `newer` laid over them.
     pub(super) fn under(&self, newer: Vec<Extent>) -> Vec<Extent> {
         if self.is_empty() {
             return newer;
@@ -75,12 +76,13 @@ impl WriteState {
         !self.promises.is_empty()
     }
 
-    /// Whether anything that was promised is not in the file.
+    /// Whether any journaled data is not committed yet.
     pub fn owes_promises(&self) -> bool {
         self.has_promises() || self.commit.as_ref().is_some_and(|commit| !commit.promises.is_empty())
     }
 
-    /// Takes all that is to be synced into a note for the journal, if that is a chunk's worth of nothing else.
+    /// Starts a journal record of all dirty data, if it is small enough and all other uncommitted data is already in
+    /// this journal.
     pub fn begin_note(&mut self, journal: ChunkId) -> Noting {
         let noted = |place: Place| matches!(place, Place::Acked { chunk, .. } if chunk == journal);
         let settled = self.segments.values().all(|segment| segment.place == Place::Dirty || noted(segment.place));
@@ -106,13 +108,13 @@ impl WriteState {
         Noting::Note { id, ranges: noted, bytes }
     }
 
-    /// Whether this note is on its way, and no commit has begun since it was made.
+    /// Whether this record is in flight, and no commit has begun since it was made.
     pub fn is_noting(&self, id: UploadId) -> bool {
         self.noting.is_some_and(|(noting, _)| noting == id)
     }
 
-    /// The note and its bytes, which begin at `at`, are synced on enough replicas of the journal. `false` if a commit has begun
-    /// since it was made, which makes it void: then the bytes are due again.
+    /// Records that enough replicas of the journal have synced the record and its data, which begins at `at`. Returns
+    /// `false` if a commit has begun since the record was made. The record is then void, and its data is due again.
     pub fn handle_noted(&mut self, id: UploadId, journal: ChunkId, at: u32) -> bool {
         let Some((_, mark)) = self.noting.take_if(|(noting, _)| *noting == id) else {
             self.handle_failure(id);
@@ -133,8 +135,8 @@ impl WriteState {
         true
     }
 
-    /// The session is over, and the namenodes put into the file what was promised. Whether that is all that there was;
-    /// otherwise bytes are lost.
+    /// Whether all uncommitted data is journaled. When a session ends, the namenodes replay the journal into the file,
+    /// and any other data is lost.
     pub fn is_promised(&self) -> bool {
         let promises = self.commit.as_ref().map_or(&self.promises, |commit| &commit.promises);
         let journal = promises.extents.iter().next().map(|extent| extent.chunk);

@@ -78,7 +78,7 @@ fn what_is_written_again_and_again_waits_for_a_flush() {
     assert!(!state.has_due());
 }
 
-/// Each writer's bytes are going to be an unbroken run, which goes through a chain.
+/// Each writer's data will become a contiguous run, which goes through a chain.
 #[test]
 fn of_some_who_write_in_order_none_is_sent_before_its_run_is_long() {
     const PIECE: u64 = 128 << 10;
@@ -93,12 +93,12 @@ fn of_some_who_write_in_order_none_is_sent_before_its_run_is_long() {
 
 const PAGE: u64 = 4096;
 
-/// No page touches another.
+/// Writes a page that is not adjacent to any other.
 fn write_page(state: &mut WriteState, n: u64) {
     state.write(2 * n * PAGE, filled(1, PAGE as usize), NOW);
 }
 
-/// How many bytes were due.
+/// Returns how many bytes were due.
 fn upload_all(state: &mut WriteState) -> u64 {
     std::iter::from_fn(|| state.next_upload()).map(|upload| u64::from(upload.len())).sum()
 }
@@ -123,7 +123,7 @@ fn short_runs_go_together_and_long_ones_by_themselves() {
     assert_eq!(state.take_acked(10), [at(0, 100), at(10_000, 4196)]);
 }
 
-/// A chunk has room for so many frames, and an upload must fit into an empty one.
+/// A chunk holds a limited number of frames, and an upload must fit into an empty chunk.
 #[test]
 fn an_upload_has_so_many_runs_however_short_they_are() {
     let mut state = WriteState::default();
@@ -191,7 +191,7 @@ fn bytes_that_are_overwritten_again_and_again_are_let_through() {
     for _ in 0..HEIRS_MAX {
         assert!(!state.has_to_let_through(100, 4196));
         state.write(100, filled(3, 4096), NOW);
-        // Others begin to wait all the time.
+        // New flushes keep starting.
         state.force();
         assert!(!state.is_done(mark));
     }
@@ -289,7 +289,7 @@ fn many_tiny_writes_are_gathered() {
     assert_eq!(state.overlay(99_999, 200_000), [(99_999, filled(99_999u32 as u8, 1))]);
 }
 
-/// The note of all that is dirty, with its bytes.
+/// Starts a journal record of all dirty data, and returns it with its bytes.
 fn note(state: &mut WriteState) -> (UploadId, Vec<(u64, u32)>, Vec<u8>) {
     match state.begin_note(JOURNAL) {
         Noting::Note { id, ranges, bytes } => (id, ranges, bytes.concat()),
@@ -401,16 +401,16 @@ enum Step {
     Truncate(u64),
     Force,
     Upload,
-    /// Of the n-th upload under way.
+    /// Acknowledges the n-th upload in flight.
     Ack(usize),
     Fail(usize),
     Lose(usize),
     TakeCommit(usize),
     Committed,
     Refused,
-    /// A sync makes a note.
+    /// A sync starts a journal record.
     Note,
-    /// The note is in the journal, or came to nothing.
+    /// The record reaches the journal, or fails.
     Noted(bool),
 }
 
@@ -434,7 +434,7 @@ fn step() -> impl Strategy<Value = Step> {
 /// File offsets with bytes.
 type Writes = Vec<(u64, Vec<u8>)>;
 
-/// A file, its chunks and its namenode, as simple as can be.
+/// A minimal model of a file, its chunks and its namenode.
 #[derive(Default)]
 struct World {
     state: WriteState,
@@ -444,23 +444,23 @@ struct World {
     sent: Vec<Extent>,
     /// What an application must read.
     model: Vec<u8>,
-    /// Bytes the writer's budget holds.
+    /// The bytes that count against the writer's budget.
     held: u64,
-    /// Of the file, as the namenode counts.
+    /// The file's version at the namenode.
     version: u64,
-    /// In the journal: the version that each names, and where its bytes belong.
+    /// The records in the journal, each with the version that it names and its writes.
     notes: Vec<(u64, Writes)>,
     noting: Option<UnderWay>,
-    /// What was promised last, and the writes since.
+    /// The file's content at the last journaled sync. `later` has the writes since.
     promised: Vec<u8>,
     later: Writes,
 }
 
-/// A note under way.
+/// A journal record in flight.
 struct UnderWay {
     id: UploadId,
     at: u32,
-    /// What it promises, and how many writes are in that.
+    /// The file's content that the record makes durable.
     promises: Vec<u8>,
     writes: usize,
 }
@@ -474,7 +474,7 @@ impl World {
                 self.held += len as u64;
                 self.held -= self.state.write(offset, filled(byte, len), NOW);
             }
-            // As the driver does it: cut, wait until nothing is under way, then cut at the namenode.
+            // Like the engine: truncate the buffer, wait until nothing is in flight, then truncate at the namenode.
             Step::Truncate(size) => {
                 self.model.resize(size as usize, 0);
                 self.held -= self.state.truncate(size);
@@ -532,7 +532,7 @@ impl World {
                     from += len as usize;
                     (offset, bytes[from - len as usize..from].to_vec())
                 };
-                // Whether anybody hears of it or not.
+                // The record is in the journal whether or not the client learns of it.
                 self.notes.push((self.version, ranges.into_iter().map(piece).collect()));
                 self.noting = Some(UnderWay { id, at, promises: self.model.clone(), writes: self.later.len() });
             }
@@ -553,8 +553,8 @@ impl World {
         self.later.drain(..writes);
     }
 
-    /// What is in the file when the client dies now, whether the commit under way comes through or not: at every place
-    /// what was promised, or what was written there since.
+    /// Checks the file that a client crash would leave now, whether or not the commit in flight succeeds. Each byte
+    /// must hold the journaled value or one that was written since.
     fn check_promises(&self) {
         let mut with_commit = self.committed.clone();
         self.sent.iter().for_each(|extent| self.carry_out(extent, &mut with_commit));
@@ -600,7 +600,7 @@ impl World {
         self.committed = committed;
     }
 
-    /// A flush with nothing going wrong.
+    /// A flush without failures.
     fn drain(&mut self) {
         self.noted(true);
         let mark = self.state.force();
@@ -634,7 +634,7 @@ fn put(target: &mut Vec<u8>, offset: u64, bytes: &[u8]) {
     target[start..end].copy_from_slice(bytes);
 }
 
-/// Equal but for zeros at the end, which an extension by truncate adds without any bytes.
+/// Whether the two are equal apart from trailing zeros, which an extending truncation adds without writing data.
 fn same_bytes(a: &[u8], b: &[u8]) -> bool {
     let len = a.len().max(b.len());
     (0..len).all(|at| a.get(at).unwrap_or(&0) == b.get(at).unwrap_or(&0))

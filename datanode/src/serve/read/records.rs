@@ -8,7 +8,7 @@ use dfs_proto::{Access, ChunkId};
 use crate::serve::trim;
 use crate::store::{Batch, Reader, State, StoreError};
 
-/// Short ranges are collected until this many bytes were read, so that each does not cost a change of threads.
+/// Short ranges are collected until this many bytes were read, so that each does not cost a thread switch.
 const COLLECTED_BYTES: usize = 256 << 10;
 
 pub struct Records {
@@ -54,7 +54,7 @@ impl Records {
                 }
                 Ok(None) => {}
                 Err(error) if pieces.is_empty() => return Err(error),
-                // The client gets the frames before the damage, and the next call meets it again.
+                // The client gets the frames before the damage, and the next call returns the error.
                 Err(_) => break,
             }
         }

@@ -1,4 +1,4 @@
-//! What is believed of a chunk file after a crash or a power cut: where it ends, and what is damage.
+//! Recovery of a chunk file after a crash or a power cut: where it ends, and what counts as damage.
 
 use super::*;
 
@@ -48,7 +48,7 @@ fn a_short_replica_is_sealed_where_the_chunk_ends_from_then_on() {
     }
 }
 
-/// Programs of before marked short replicas as damaged behind their last byte.
+/// Earlier versions marked short replicas as damaged after their last byte.
 #[test]
 fn a_replica_condemned_for_its_length_alone_can_be_sealed_at_a_shorter_one() {
     let rig = Rig::with_volumes(1);
@@ -94,7 +94,8 @@ fn damage_in_the_middle_of_an_open_replica_is_not_taken_for_its_end() {
     }
 }
 
-/// Which frame is harmed, in which of its parts, after which number of frames was synced, of the four that there are.
+/// The cases vary which of the four frames is corrupted, whether in its data or its index entry, and how many frames
+/// were synced.
 #[test]
 fn a_hole_in_what_was_never_synced_is_an_end_whatever_the_disk_kept_behind_it() {
     for (harmed, synced, damaged) in
@@ -131,7 +132,7 @@ fn a_hole_in_what_was_never_synced_is_an_end_whatever_the_disk_kept_behind_it() 
     }
 }
 
-/// As after a power cut right behind the creation: its sync wrote the first header slot, and the file ends there.
+/// A power cut right after the creation leaves a file that ends after the first header slot.
 #[test]
 fn a_chunk_of_which_nothing_but_its_header_reached_the_disk_is_an_open_one_without_bytes() {
     let rig = Rig::with_volumes(1);
@@ -149,7 +150,7 @@ fn a_chunk_of_which_nothing_but_its_header_reached_the_disk_is_an_open_one_witho
 fn what_a_seal_has_synced_is_known_without_a_note() {
     let rig = Rig::with_volumes(1);
     let store = rig.open();
-    // A copy's entries say nothing of syncs; its header does.
+    // A copy's index entries record no synced length, but its header does.
     let mut incoming = store.begin_copy(CHUNK, SECOND, 600).unwrap();
     store.copy_frames(&mut incoming, &frames(CHUNK, &[100, 200, 300])).unwrap();
     store.publish(incoming).unwrap();
@@ -158,14 +159,14 @@ fn what_a_seal_has_synced_is_known_without_a_note() {
     assert!(matches!(refused, Err(StoreError::Damaged { .. })), "{refused:?}");
 }
 
-/// What is cut or garbled behind the synced bytes.
+/// Damage after the synced bytes.
 #[derive(Clone, Debug)]
 enum Harm {
-    /// The file ends so many bytes behind the last synced one.
+    /// The file ends this many bytes after the last synced one.
     Cut(u64),
-    /// Bytes at this distance behind the last synced byte of the data.
+    /// These bytes are written at this distance after the last synced byte of data.
     Data(u64, Vec<u8>),
-    /// Bytes at this distance behind the last synced entry.
+    /// These bytes are written at this distance after the last synced index entry.
     Index(u64, Vec<u8>),
 }
 
@@ -195,7 +196,7 @@ proptest! {
         let synced = synced.index(all.len() + 1);
         let store = rig.open();
         let open = store.create(CHUNK, FIRST, SyncPace::Prompt).unwrap();
-        // With a sync each, zeros come to lie behind the end.
+        // A sync after each frame makes the store write zeros ahead.
         for frames in all[..synced].chunks(if in_steps { 1 } else { synced.max(1) }) {
             store.append(&open, frames, 0).unwrap();
             prop_assert_eq!(store.sync_open(&open).unwrap(), end(frames));
@@ -220,7 +221,7 @@ proptest! {
         let read = read_all(&store, CHUNK).unwrap();
         prop_assert_eq!(&read[..], &all[..read.len()]);
         prop_assert_eq!(end(&read), len);
-        // An end is missing or it is not; with nothing harmed that was synced, there is no damage.
+        // The replica may be short, but it is not damaged, because all synced bytes are intact.
         match store.seal(CHUNK, SECOND, end(&all)) {
             Ok(_) => {
                 prop_assert_eq!(read_all(&store, CHUNK).unwrap(), all);
@@ -229,7 +230,7 @@ proptest! {
             Err(StoreError::Short { here, .. }) => prop_assert_eq!(here, len),
             Err(other) => prop_assert!(false, "{other}"),
         }
-        // Sealing at what was synced works, and gives just that.
+        // Sealing at the synced length succeeds, and leaves exactly those bytes.
         prop_assert_eq!(store.seal(CHUNK, SECOND, safe).unwrap(), Sealed::Now);
         prop_assert_eq!(read_all(&store, CHUNK).unwrap(), &all[..synced]);
     }

@@ -1,4 +1,4 @@
-//! What is left of a journal whose writer is gone.
+//! Recovery of a journal whose writer is gone.
 
 use dfs_proto::{Note, Timestamp};
 
@@ -8,7 +8,7 @@ fn note(version: u64, offset: u64, len: u32) -> Note {
     Note { version, mtime: Timestamp { secs: 1, nanos: 2 }, ranges: vec![(offset, len)] }
 }
 
-/// Appends each note with its bytes, in frames of 30 bytes. Where the bytes of each begin.
+/// Appends each record with its data, in frames of 30 bytes. Returns the offset of each record's data.
 fn append(store: &Store, open: &OpenChunk, notes: &[Note]) -> Vec<u32> {
     let mut at = store.get(CHUNK).unwrap().len;
     let mut places = Vec::new();
@@ -62,7 +62,7 @@ fn notes_in_front_of_damage_are_told_with_its_reason() {
     assert_eq!((left.notes.len(), left.fault.is_some()), (1, true));
 }
 
-/// Damage that is found at the start of a node cuts an open replica, which looks whole from then on.
+/// Damage that the start finds shortens an open replica, which then looks intact.
 #[test]
 fn a_replica_that_lost_synced_notes_at_a_restart_says_so() {
     let rig = Rig::with_volumes(1);

@@ -6,7 +6,7 @@ const MIB: u32 = 1 << 20;
 
 #[test]
 fn staged_frames_count_only_in_order_and_a_crash_leaves_the_appended_ones() {
-    // A folder in memory may have no direct writes.
+    // A file system in memory may not support direct writes.
     let rig = Rig::in_folder(tempfile::tempdir_in(std::env::current_exe().unwrap().parent().unwrap()).unwrap(), 1);
     let (store, all) = (rig.open(), frames(CHUNK, &[FRAME_MAX; 128]));
     let open = store.create(CHUNK, FIRST, SyncPace::Prompt).unwrap();

@@ -1,4 +1,4 @@
-//! Disks that are added, emptied, vanish and come back.
+//! Disks that are added, are drained, vanish and return.
 
 use dfs_proto::msg::groups::GroupId;
 
@@ -30,7 +30,7 @@ fn a_replica_moves_to_another_volume_and_the_emptied_one_stays_out_over_a_restar
     let store = rig.open();
     assert_eq!(store.volume_status().len(), 1);
     assert_eq!((read_all(&store, CHUNK).unwrap(), store.digests()), (frames, digests));
-    // It may come back, as a volume like any other.
+    // The directory can be added again as an ordinary volume.
     let number = store.add_volume(&rig.config, &dir).unwrap().unwrap();
     store.scan_added(number);
     assert_eq!(store.volume_status().len(), 2);
@@ -76,7 +76,7 @@ fn a_volume_whose_folder_vanishes_fails_and_a_new_disk_takes_its_place() {
     let rig = Rig::with_volumes(2);
     let store = rig.open();
     sealed(&store, &frames(CHUNK, &[1000]));
-    // The one with more room: which it is, depends on what else was writing when they were asked.
+    // The store chose the volume with more free space, which depends on other writes to the file system.
     let from = replica_of(&store, CHUNK).volume;
     let dir = rig.config.volumes[from].clone();
     assert!(matches!(store.replace_volume(&rig.config, &dir), Err(VolumeError::Working(_))));
@@ -87,7 +87,7 @@ fn a_volume_whose_folder_vanishes_fails_and_a_new_disk_takes_its_place() {
     assert!(status.failed.as_ref().is_some_and(|reason| reason.contains("is missing")), "{status:?}");
     assert!(replica_of(&store, CHUNK).lost && store.digests().iter().all(|digest| *digest == 0));
 
-    // Nothing there, then something else there: no. A new, empty disk: yes.
+    // A directory with other content is refused, and a new, empty disk is accepted.
     fs::create_dir(&dir).unwrap();
     fs::write(dir.join("thesis.tex"), "x").unwrap();
     assert!(matches!(store.replace_volume(&rig.config, &dir), Err(VolumeError::Home(HomeError::NotOurs(_)))));
@@ -96,7 +96,7 @@ fn a_volume_whose_folder_vanishes_fails_and_a_new_disk_takes_its_place() {
     store.scan_added(number);
     assert_eq!(store.get(CHUNK), None);
     assert_eq!(store.volume_status().iter().filter(|volume| volume.failed.is_none()).count(), 2);
-    // The old disk is another one from here on.
+    // From now on, the old disk counts as an unknown one.
     drop(store);
     fs::remove_dir_all(&dir).unwrap();
     fs::rename(&aside, &dir).unwrap();
@@ -167,7 +167,7 @@ fn an_added_volume_is_used_at_once_and_after_a_restart() {
     drop(store);
     let store = rig.open();
     assert_eq!(store.volume_status().len(), 2);
-    // Emptying can be thought better of.
+    // A drain can be cancelled.
     store.drain_volume(&dir).unwrap();
     assert!(store.volume_status()[1].draining);
     assert_eq!(store.add_volume(&rig.config, &dir).unwrap(), None);
@@ -188,7 +188,7 @@ fn a_disk_that_is_mounted_after_the_start_is_taken_into_use_and_no_other() {
 
     let store = rig.open();
     assert!(store.get(CHUNK).is_none() && store.take_late(&rig.config).is_empty());
-    // What is below an empty mount point is no new disk.
+    // An empty mount point must not be mistaken for a new disk.
     let is_on_system_disk = super::volume::is_on_system_disk;
     assert!(is_on_system_disk("/no/such".as_ref()) && !is_on_system_disk("/proc/no-such".as_ref()));
     store.register.lock().change(&dir, |known| known.mounted = true).unwrap();

@@ -38,7 +38,7 @@ pub struct Gateway {
     pub hdfs_data: SocketAddr,
     pub webhdfs: SocketAddr,
     pub http: SocketAddr,
-    /// HDFS and WebHDFS believe any user name, so they are served only after `dfs up --hdfs`.
+    /// HDFS and WebHDFS trust any user name, so they are served only after `dfs up --hdfs`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub serves_hdfs: bool,
     /// The ID of the access key that `dfs up` prints.

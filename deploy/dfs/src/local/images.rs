@@ -1,4 +1,4 @@
-//! A file system of its own for each node, in an image file, so that a power cut of one node can be tried.
+//! Gives each node its own file system in an image file, so that a power cut of one node can be tested.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +10,7 @@ use dfs_cli::layout::{Layout, Member};
 use super::mounts::{self, Unmount};
 use super::settings::Filesystem;
 
-/// Only root mounts images.
+/// Fails unless the user is root, who alone can mount images.
 pub fn check_allowed() -> Result {
     if rustix::process::geteuid().is_root() {
         return Ok(());
@@ -18,7 +18,7 @@ pub fn check_allowed() -> Result {
     Err(Failure::usage("--fs needs root: it mounts an image for each node").hint("omit --fs, or use sudo"))
 }
 
-/// Makes a node's image and its empty folder, and mounts the one on the other.
+/// Creates a node's image and its empty directory, and mounts the image there.
 pub fn make(layout: &Layout, member: Member, fs: Filesystem) -> Result {
     let image = layout.image(member);
     let sized = fs::File::create_new(&image).and_then(|file| file.set_len(fs.size_bytes));
@@ -28,7 +28,7 @@ pub fn make(layout: &Layout, member: Member, fs: Filesystem) -> Result {
     let folder = layout.folder(member);
     fs::create_dir(&folder).map_err(|error| Failure::local(&folder, &error))?;
     mount(layout, member)?;
-    // Keys lie in it.
+    // The image contains private keys.
     let private = std::os::unix::fs::PermissionsExt::from_mode(0o700);
     fs::set_permissions(&folder, private).map_err(|error| Failure::local(&folder, &error))
 }
@@ -39,7 +39,7 @@ pub fn mount(layout: &Layout, member: Member) -> Result {
         return Ok(());
     }
     let (image, folder) = (layout.image(member), layout.folder(member));
-    // The loop device goes when the mount goes: `mount` asks the kernel for that by itself.
+    // `mount` asks the kernel to free the loop device when the image is unmounted.
     run(Command::new("mount").arg("-o").arg("loop,nosuid,nodev").arg(&image).arg(&folder), "mount")
 }
 
@@ -52,7 +52,7 @@ fn is_mounted(layout: &Layout, member: Member) -> Result<bool> {
 }
 
 fn run(command: &mut Command, name: &str) -> Result {
-    // Not every user has the system's tools on the path.
+    // Not every user has the system's tools in `PATH`.
     let path = format!("{}:/usr/sbin:/sbin", std::env::var("PATH").unwrap_or_default());
     let output = command.env("PATH", &path).stdin(Stdio::null()).output();
     let output = match output {

@@ -1,4 +1,5 @@
-//! What is mounted on a directory, without touching it: a `stat` of a mount point may hang with its file system.
+//! Finds out what is mounted on a directory without accessing it, because a `stat` of a mount point hangs if its file
+//! system does.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -11,11 +12,11 @@ use dfs_fuse::mountinfo::{self, Mounted};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, UnmountFlags, mount_remount, unmount};
 
-/// How long a remount waits for files that are just being closed: a few round trips, many times over.
+/// How long a remount waits for files that are being closed. It is many times the few round trips that a close needs.
 const REMOUNT_WAIT: Duration = Duration::from_secs(5);
 const REMOUNT_POLL: Duration = Duration::from_millis(20);
 
-/// The type of the file system on top at `path`, which must be absolute and without symlinks.
+/// The type of the topmost file system at `path`, which must be absolute and without symlinks.
 pub fn mounted_at(path: &Path) -> Result<Option<String>> {
     Ok(topmost(path)?.map(|mounted| mounted.fs_type))
 }
@@ -29,10 +30,10 @@ pub fn dfs_mount_at(path: &Path) -> Result<Mounted> {
     mounted.ok_or_else(|| Failure::failed(format!("{} is not a dfs mount", path.display())))
 }
 
-/// Gives the mount of ours at `path` other flags.
+/// Changes the flags of the dfs mount at `path`.
 ///
-/// A file that was closed or removed a moment ago counts as in use until the cluster has been told, which makes a
-/// remount as read-only wait.
+/// A file that was closed or removed a moment ago counts as in use until the mount has reported that to the cluster, so
+/// a read-only remount may have to wait.
 pub async fn remount(path: &Path, flags: MountFlags) -> Result {
     let end = Instant::now() + REMOUNT_WAIT;
     loop {
@@ -48,15 +49,15 @@ pub async fn remount(path: &Path, flags: MountFlags) -> Result {
     }
 }
 
-/// Whether a mount of ours is there and answers within the deadline.
+/// Whether a dfs mount is at `path` and answers within the deadline.
 pub async fn answers(path: &Path, deadline: Duration) -> bool {
     let Ok(Mounted { device, .. }) = dfs_mount_at(path) else { return false };
     let (done, answer) = tokio::sync::oneshot::channel();
     let path = path.to_owned();
-    // A thread of its own: a call that hangs in the kernel would hold up the end of the runtime.
+    // Use a separate thread, because a call that hangs in the kernel would block the runtime's shutdown.
     std::thread::spawn(move || {
         let answered = answers_from(&path, &device);
-        // Nobody may be waiting any more.
+        // The caller may have stopped waiting.
         let _ = done.send(answered);
     });
     matches!(tokio::time::timeout(deadline, answer).await, Ok(Ok(true)))
@@ -68,41 +69,41 @@ fn answers_from(path: &Path, device: &str) -> bool {
     rustix::fs::statvfs(path).is_ok() && rustix::fs::stat(path).is_ok_and(|root| is_device(root.st_dev))
 }
 
-/// Has a mount of ours store what was written and done to names there. Returns when the mount has answered, and until
-/// then nothing ends this process, not even a signal.
+/// Makes a dfs mount store its pending writes and namespace changes. Returns when the mount has answered. Until then
+/// not even a signal can end this process.
 pub fn store(path: &Path) -> Result {
     let store = || -> io::Result<()> {
         let top = fs::File::open(path)?;
-        // The kernel hands over what it has; the rest is done by `fsync` of this directory.
+        // `syncfs` flushes the kernel's cache to the mount, and `fsync` of this directory stores the rest.
         rustix::fs::syncfs(&top)?;
         top.sync_all()
     };
     let Err(error) = store() else { return Ok(()) };
     match Errno::from_io_error(&error) {
-        // Its process is gone, and with it what was not stored. Or this user may unmount it and not look into it: then
-        // its process stores the rest afterwards.
+        // Either the mount's process is gone, with its pending changes, or this user may unmount it but not access it.
+        // In the second case, its process stores the rest after the unmount.
         Some(Errno::NOTCONN | Errno::ACCESS) => Ok(()),
         _ => Err(Failure::local(path, &error)),
     }
 }
 
-/// How to unmount what is in use.
+/// How to unmount a file system that is in use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Unmount {
-    /// Not at all.
+    /// The unmount fails.
     Idle,
-    /// Programs keep what they have open.
+    /// Programs keep their open files.
     Lazy,
-    /// Every call of theirs fails, those that are under way too.
+    /// All calls of programs fail, including those in progress.
     Force,
 }
 
-/// Unmounts what is on top.
+/// Unmounts the topmost file system at `path`.
 pub fn unmount_top(path: &Path, how: Unmount) -> Result {
     let flags = match how {
         Unmount::Idle => UnmountFlags::empty(),
         Unmount::Lazy => UnmountFlags::DETACH,
-        // What was answered to nobody keeps its caller, and so the mount in use, for a moment longer.
+        // An aborted call keeps its caller, and so the mount, busy for a moment longer, so also detach.
         Unmount::Force => UnmountFlags::FORCE | UnmountFlags::DETACH,
     };
     match unmount(path, flags | UnmountFlags::NOFOLLOW) {
@@ -176,8 +177,8 @@ pub fn mount_remedy(obstacle: &Obstacle, is_root: bool) -> Option<String> {
     })
 }
 
-/// Without symlinks. The mount point itself is not touched if something of ours is mounted on it: with
-/// its cluster away it would not answer for a long time.
+/// The path without symlinks. This does not access a dfs mount point, which would not answer for a long time if its
+/// cluster is unreachable.
 pub fn resolve(path: &Path) -> Result<PathBuf> {
     if let (Some(parent), Some(name)) = (path.parent(), path.file_name()) {
         let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };

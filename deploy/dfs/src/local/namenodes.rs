@@ -1,4 +1,4 @@
-//! A namenode more or less in a local cluster: its folder, its process, and the files that name the namenodes.
+//! Adds and removes the namenodes of a local cluster: their directories, their processes, and the files that list them.
 
 use std::fs;
 use std::path::Path;
@@ -22,13 +22,14 @@ use super::{images, ports, scaffold};
 /// Time for an orderly stop.
 const GRACE: Duration = Duration::from_secs(20);
 
-/// The number that the next namenode gets: behind every one that was ever used.
+/// The ID of the next namenode, which is higher than every ID that was ever used.
 pub fn next_id(group: &GroupStatus) -> u64 {
     let members = group.members.iter().map(|member| member.node);
     group.used.iter().copied().chain(members).map(|node| node.0).max().unwrap_or(0) + 1
 }
 
-/// Makes a further namenode and starts it; empty and no member yet. One that an earlier attempt has left is taken up.
+/// Creates and starts another namenode, which is empty and not a member yet. It reuses one that an earlier attempt has
+/// left.
 pub fn start_new(
     layout: &Layout,
     config: &ClusterConfig,
@@ -70,7 +71,7 @@ fn make(layout: &Layout, config: &ClusterConfig, group: &GroupStatus, settings: 
     configure(layout, &Authority::load(&layout.pki())?, config, group, &own, member, false)
 }
 
-/// Gives a further namenode, whose folder is there, all that it starts from.
+/// Writes the files that a new namenode needs into its existing directory.
 pub fn configure(
     layout: &Layout,
     authority: &Authority,
@@ -85,7 +86,7 @@ pub fn configure(
     peers.push(own.clone());
     let text = scaffold::namenode_toml(config, own, &peers, member, public_http);
     let path = layout.config(member);
-    // Whole or not at all: its presence says that the rest is there.
+    // Write this file atomically, because its presence shows that the others exist.
     small_file::replace(&path, text, 0o666).map_err(|error| Failure::local(&path, &error))
 }
 
@@ -108,8 +109,9 @@ pub fn addresses(group: &GroupStatus) -> Vec<NodeAddr> {
     members.map(|member| NodeAddr { id: member.node, name: member.name.clone(), addr: member.addr }).collect()
 }
 
-/// After a change that was asked for, done or not: the files name who belongs to the group now, learners too, and a
-/// process that does not belong to it is stopped. Then `dfs down` finds all that runs.
+/// Call after a membership change, whether or not it succeeded. Writes the current members, including learners, into
+/// the cluster's files, and stops those of the `touched` namenodes that are not members. `dfs down` then finds all
+/// running processes.
 pub async fn settle(
     layout: &Layout,
     config: &mut ClusterConfig,
@@ -125,7 +127,7 @@ pub async fn settle(
     Ok(())
 }
 
-/// Stops the process of a namenode that is no member any more. Its folder stays.
+/// Stops the process of a namenode that is no longer a member. Its directory stays.
 pub(super) async fn stop_old(layout: &Layout, node: NodeId) -> Result {
     let member = Member { kind: Kind::Namenode, index: node.0 as usize };
     if let Some(process) = Process::find(layout, member) {
@@ -134,12 +136,13 @@ pub(super) async fn stop_old(layout: &Layout, node: NodeId) -> Result {
             process.signal(Signal::KILL)?;
         }
     }
-    // A file that stays would only name a number that is somebody else's one day.
+    // A stale PID file could one day name another process.
     let _ = fs::remove_file(layout.pid(member));
     Ok(())
 }
 
-/// Has every file of the cluster name the namenodes that there are: as first contacts, from the next start on.
+/// Writes the current namenodes into every file of the cluster. Each process contacts them first from its next start
+/// on.
 fn write_down(layout: &Layout, config: &mut ClusterConfig, group: &GroupStatus) -> Result {
     let members = known(group);
     config.namenodes = addresses(group);

@@ -1,8 +1,9 @@
-//! A network of its own for each process of a local cluster, so that links between them can be cut one by one.
+//! Gives each process of a local cluster its own network namespace, so that the links between them can be cut
+//! individually.
 //!
-//! Every process runs in a network namespace with one address. A pair of virtual devices leads from it to a bridge, on
-//! which this machine itself has an address too: commands that are run here reach everybody. Nothing leaves the
-//! machine. With `N` the four hexadecimal digits of the cluster's network number:
+//! Each namespace has one address. A veth pair connects it to a bridge, on which this machine also has an address, so
+//! commands that run here reach every process. No traffic leaves the machine. With `N` as the four hexadecimal digits
+//! of the cluster's network number:
 //!
 //! ```text
 //! dfsN         the bridge; this machine is 10.x.y.1 there
@@ -22,7 +23,7 @@ use super::ports::{self, Ports};
 /// Where `ip netns` keeps its names.
 const NAMESPACES: &str = "/run/netns";
 
-/// The last byte of addresses: this machine, then where each kind begins.
+/// The last byte of this machine's address. The following constants give the start of each kind's range.
 const HOST: u8 = 1;
 const NAMENODES: usize = 10;
 const DATANODES: usize = 100;
@@ -35,10 +36,10 @@ pub struct Network {
 }
 
 impl Network {
-    /// One that no cluster on this machine has.
+    /// Picks a network that no cluster on this machine uses.
     pub fn pick() -> Result<Network> {
         check_allowed()?;
-        // Those that are taken are few; so many in a row are not.
+        // Few numbers are taken, so this many random tries find a free one.
         let networks = (0..64).map(|_| Network { number: rand::random() });
         let mut free = networks.filter(|network| !device(&network.bridge()).exists());
         free.next().ok_or_else(|| Failure::failed("cannot find a free network number"))
@@ -56,14 +57,13 @@ impl Network {
         }
     }
 
-    /// Words before a command that run it in the member's namespace. `nsenter` and not `ip netns exec`, which would
-    /// hide mounts as well.
+    /// The prefix that runs a command in the member's namespace. It uses `nsenter`, because `ip netns exec` would also
+    /// hide mounts.
     pub fn prefix(self, member: Member) -> Vec<String> {
         vec!["nsenter".to_owned(), format!("--net={}", self.namespace_path(member).display())]
     }
 
-    /// Makes what is missing: the bridge, the member's namespace, its device. They do not outlive a restart of the
-    /// machine.
+    /// Creates whatever is missing of the bridge, the member's namespace and its device. They do not survive a reboot.
     pub fn make(self, member: Member) -> Result {
         check_allowed()?;
         let bridge = self.bridge();
@@ -84,11 +84,11 @@ impl Network {
             ip(&format!("-n {namespace} link set eth0 up"))?;
             ip(&format!("-n {namespace} link set lo up"))
         })();
-        // Half made, it would be taken for whole the next time.
+        // The next run would take a half-configured namespace for a complete one.
         made.inspect_err(|_| drop(ip(&format!("netns delete {namespace}"))))
     }
 
-    /// Takes it all away again; the processes have ended.
+    /// Removes the namespaces and the bridge. The processes must have ended.
     pub fn remove(self, members: &[Member]) -> Result {
         for member in members {
             if self.namespace_path(*member).exists() {
@@ -110,7 +110,7 @@ impl Network {
         Path::new(NAMESPACES).join(self.namespace(member))
     }
 
-    /// At most 15 bytes, as the name of a device.
+    /// The name of the member's device at the bridge. A device name has at most 15 bytes.
     fn outer(self, member: Member) -> String {
         format!("d{:04x}-{}", self.number, member.name())
     }
@@ -125,7 +125,7 @@ impl Network {
         self.last(u8::try_from(base + member.index).unwrap_or(u8::MAX))
     }
 
-    /// A quarter of 10.0.0.0/8, away from where most sites begin to count.
+    /// An address in the second quarter of 10.0.0.0/8, away from the low addresses that most sites use.
     fn last(self, last: u8) -> Ipv4Addr {
         let [high, low] = self.number.to_be_bytes();
         Ipv4Addr::new(10, 64 + high % 64, low, last)
@@ -143,7 +143,7 @@ fn check_allowed() -> Result {
     Err(Failure::usage("--netns needs root: it creates network namespaces").hint("omit --netns, or use sudo"))
 }
 
-/// Runs `ip`, of iproute2.
+/// Runs `ip` from iproute2.
 fn ip(arguments: &str) -> Result {
     let path = format!("{}:/usr/sbin:/sbin", std::env::var("PATH").unwrap_or_default());
     let mut command = Command::new("ip");

@@ -1,5 +1,5 @@
-//! Ports of a local cluster. HDFS users know UDP port 8020; the rest follows it. Each node's HTTP port follows from its
-//! UDP port (`dfs_metrics::default_addr`).
+//! The ports of a local cluster. They start at UDP port 8020, a number that HDFS users know. Each node's HTTP port is
+//! derived from its UDP port (`dfs_metrics::default_addr`).
 
 use std::collections::BTreeSet;
 use std::io;
@@ -12,8 +12,8 @@ use dfs_client::ClusterConfig;
 
 pub const DEFAULT_BASE: u16 = 8020;
 
-/// Where each node has an address of its own, all have the same ports: those that HDFS has for the same things, but of
-/// UDP, and one for Raft.
+/// If each node has its own address, all use the same ports: the numbers that HDFS uses for the same purposes, but for
+/// UDP, and one more for Raft.
 pub const META: u16 = 8020;
 pub const RAFT: u16 = 8030;
 pub const DATA: u16 = 9866;
@@ -29,16 +29,17 @@ pub struct Ports {
     pub data: Vec<SocketAddr>,
 }
 
-/// Ports of one cluster lie in a block of so many.
+/// The size of the block of ports that one cluster uses.
 const BLOCK: u16 = 100;
 
-/// Above it the kernel picks ports for everybody's outgoing sockets: one of them could sit on a node's port
-/// while the node is being restarted.
+/// Above this port, the kernel picks ephemeral ports for outgoing sockets. One of them could take a node's port while
+/// the node restarts.
 const END: u16 = 32_000;
 
-/// Keeps others who start a cluster at the same time from a block of ports, which look free until the nodes have them.
+/// Reserves a block of ports against clusters that start at the same time. The ports look free until the nodes have
+/// bound them.
 pub struct Claim {
-    /// In the abstract namespace: it is as wide as that of the ports, and nothing is left behind.
+    /// A socket in the abstract namespace, which has the same scope as the ports and leaves no file behind.
     _name: UnixListener,
 }
 
@@ -50,8 +51,8 @@ impl Claim {
     }
 }
 
-/// Picks a port for everyone. With a base that was asked for, a port that is taken is an error; without,
-/// the next block of ports that are all free takes its place. The claim is to be held until the nodes run.
+/// Picks the ports of all nodes. With an explicit base, a taken port is an error. Without one, this uses the next block
+/// whose ports are all free. The caller holds the claim until the nodes run.
 pub fn pick(base: Option<u16>, namenodes: usize, datanodes: usize) -> Result<(Ports, Claim)> {
     let pick_at = |base| Claim::new(base).and_then(|claim| Ok((pick_from(base, namenodes, datanodes)?, claim)));
     if let Some(base) = base {
@@ -94,7 +95,7 @@ pub fn pick_above(port: u16) -> Result<SocketAddr> {
     found.ok_or_else(|| Failure::failed(format!("no UDP port from {port} to {END} is free")))
 }
 
-/// A meta and a Raft address for one more namenode: the first free ones of those that are kept for namenodes.
+/// A client address and a Raft address for one more namenode: the first free ones in the ranges for namenodes.
 pub fn pick_for_namenode(config: &ClusterConfig, taken: &BTreeSet<SocketAddr>) -> Result<(SocketAddr, SocketAddr)> {
     let base = base_of(config);
     let free = |offset: usize| {

@@ -1,5 +1,5 @@
-//! Processes that scripts have started and pid files name. A number in a file proves nothing, since the
-//! kernel gives it to others later: a process is ours if its command line names the folder that is its own.
+//! The processes that start scripts have started and PID files name. A PID alone proves nothing, because the kernel
+//! reuses it. A process belongs to the cluster only if its command line names its own directory.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -17,7 +17,7 @@ use rustix::process::{Pid, Signal};
 
 use super::mounts;
 
-/// How much of a log is shown when its process did not do what was waited for.
+/// How many lines of a log are shown when its process fails to do what the command waits for.
 const LOG_TAIL_LINES: usize = 8;
 const LOG_TAIL_BYTES: u64 = 16 << 10;
 
@@ -25,7 +25,7 @@ const LOG_TAIL_BYTES: u64 = 16 << 10;
 const UNMOUNTED_DEADLINE: Duration = Duration::from_secs(45);
 const UNMOUNTED_POLL: Duration = Duration::from_millis(50);
 
-/// From the moment at which a start script has forked, for its child to become the program.
+/// How long the child of a start script may take from the fork until it executes the program.
 const BECOMING_DEADLINE: Duration = Duration::from_secs(2);
 const BECOMING_POLL: Duration = Duration::from_millis(5);
 
@@ -60,7 +60,7 @@ fn running(pid_file: &Path, folder: &Path, script: &Path) -> Option<Process> {
     let handle = Arc::new(Handle::open(Pid::from_raw(pid)?)?);
     let becoming_by = Instant::now() + BECOMING_DEADLINE;
     loop {
-        // Read after the handle was opened: it is the same process.
+        // Read this after opening the handle, so that both refer to the same process.
         let command_line = command_line(pid).ok()?;
         if names(&command_line, folder) {
             return Some(Process { pid, handle });
@@ -80,8 +80,8 @@ fn command_line(pid: i32) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Whether a process with these arguments may be on its way from a start script to the program: between fork and exec
-/// it is still the script, and in the middle of exec it has no arguments at all.
+/// Whether a process with these arguments may be about to execute the program. Between fork and exec it is still the
+/// start script, and during exec it has no arguments at all.
 fn may_become(command_line: &[u8], script: &Path) -> bool {
     let script = script.as_os_str().as_encoded_bytes();
     command_line.is_empty() || command_line.split(|byte| *byte == 0).any(|argument| argument == script)
@@ -110,8 +110,8 @@ pub fn start(layout: &Layout, member: Member) -> Result {
         .hint(format!("to try again, run `{}`", text::quote_path(&script))))
 }
 
-/// A mount that was taken down still flushes what it has, which takes a while if its cluster was away.
-/// Until then its process runs and serves nobody: waits for its end, so that it can be started again.
+/// Waits for the processes of unmounted mounts to end, so that they can be started again. Such a process still flushes
+/// its pending changes, which takes a while if its cluster was unreachable.
 pub async fn wait_for_ending_mounts(layout: &Layout, config: &ClusterConfig) -> Result {
     let members = Member::all(Kind::Mount, config.mounts.len());
     for (member, mount) in members.into_iter().zip(&config.mounts) {
@@ -219,8 +219,8 @@ mod tests {
         let mut shell = Command::new("sh");
         shell.args(["-c", "echo; read x"]).arg(folder.join("x")).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = shell.spawn().unwrap();
-        // `spawn` may return while the kernel is still putting the new program in place, and until then the
-        // command line is empty.
+        // `spawn` may return while the kernel is still loading the new program, and until then the command line is
+        // empty.
         std::io::Read::read_exact(child.stdout.as_mut().unwrap(), &mut [0]).unwrap();
         let (pid_file, script) = (dir.path().join("nn1.pid"), dir.path().join("nn1.start"));
         fs::write(&pid_file, child.id().to_string()).unwrap();

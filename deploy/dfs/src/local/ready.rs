@@ -24,7 +24,7 @@ const DEADLINE_WITH_DATA: Duration = Duration::from_secs(120);
 
 const POLL: Duration = Duration::from_millis(50);
 
-/// Copies that a write must have: two, so that one loss loses nothing, or one if more is not wanted.
+/// The replicas that a write must have: two, so that one failure loses nothing, or one if the replication factor is 1.
 pub const MIN_COPIES: u8 = 2;
 
 /// How long the trash of a new cluster keeps removed files.
@@ -61,7 +61,7 @@ pub fn require_metadata(layout: &Layout, config: &ClusterConfig) -> Result {
     Ok(())
 }
 
-/// Forms the group of namenodes. What has been formed already, by whoever could not note it any more, is formed.
+/// Forms the namenode group. It also succeeds if an earlier command has formed the group but could not record that.
 pub async fn form(dfs: &Dfs, config: &ClusterConfig) -> dfs_client::Result<()> {
     if ask_status(dfs).await.is_ok_and(|status| status.cluster.is_some()) {
         return Ok(());
@@ -101,7 +101,7 @@ pub struct Waiter<'a> {
     pub layout: &'a Layout,
     pub config: &'a ClusterConfig,
     pub dfs: &'a Dfs,
-    /// Datanodes that were removed from the cluster: nobody waits for them.
+    /// The datanodes that were removed from the cluster, for which the command does not wait.
     pub removed: Vec<NodeId>,
 }
 
@@ -135,7 +135,7 @@ impl Waiter<'_> {
         fs::write(&marker, format!("{}\n", self.config.cluster)).map_err(|error| Failure::local(&marker, &error))
     }
 
-    /// Until there is a leader that hears every namenode.
+    /// Waits until there is a leader that is in contact with every namenode.
     pub async fn namenodes(&self) -> Result<Status> {
         self.until(Kind::Namenode, |status| {
             if status.leader != Some(status.from) {
@@ -151,7 +151,7 @@ impl Waiter<'_> {
         .await
     }
 
-    /// Until every datanode is registered and live.
+    /// Waits until every datanode is registered and live.
     pub async fn datanodes(&self) -> Result<Status> {
         self.until(Kind::Datanode, |status| {
             let members = Member::all(Kind::Datanode, self.config.datanodes.len());
@@ -166,7 +166,7 @@ impl Waiter<'_> {
         .await
     }
 
-    /// Until every mount answers.
+    /// Waits until every mount answers.
     pub async fn mounts(&self) -> Result {
         let deadline = Instant::now() + DEADLINE;
         for (at, mount) in self.config.mounts.iter().enumerate() {
@@ -212,7 +212,7 @@ impl Waiter<'_> {
         }
     }
 
-    /// A process that has ended will not become ready: say so at once.
+    /// Fails at once if a process has ended, because it will never become ready.
     fn check_running(&self, kind: Kind) -> Result {
         let mut members = scaffold::nodes(self.config);
         members.extend(Member::all(Kind::Mount, self.config.mounts.len()));

@@ -1,4 +1,4 @@
-//! Writes what a local cluster consists of: authority, certificates, configurations, start scripts.
+//! Writes the files of a local cluster: its certificate authority, certificates, configurations and start scripts.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -21,7 +21,7 @@ use super::images;
 use super::ports::{self, Ports};
 use super::settings::{Filesystem, Settings};
 
-/// Makes a new cluster in an empty folder; nothing is started. `cluster.toml` comes last.
+/// Creates a new cluster in an empty directory, without starting it. It writes `cluster.toml` last.
 pub fn create(layout: &Layout, settings: &Settings, ports: &Ports) -> Result<ClusterConfig> {
     settings.save(layout)?;
     // The loopback address of a node's own network namespace is out of this machine's reach.
@@ -45,7 +45,7 @@ pub fn set_lease(layout: &Layout, config: &ClusterConfig, lease_ms: u32) -> Resu
     Ok(())
 }
 
-/// What the nodes of a cluster are made from.
+/// The inputs from which a cluster's nodes are created.
 pub struct Founded {
     pub authority: Authority,
     pub config: ClusterConfig,
@@ -55,8 +55,9 @@ pub struct Founded {
     pub public_http: bool,
 }
 
-/// Makes a cluster's authority and its administrator's certificate in `dir`, and gives everybody a number and a name.
-/// Certificates last for `lifetime`. Those of `dfs up` have no end, because the authority's key lies beside them anyway.
+/// Creates a cluster's authority and its administrator's certificate in `dir`, and gives each node an ID and a name.
+/// Certificates last for `lifetime`. Those of `dfs up` never expire, because the authority's key is stored beside them
+/// anyway.
 pub fn found(dir: &Path, replication: u8, ports: &Ports, lifetime: Option<Duration>) -> Result<Founded> {
     let pki = dir.join(PKI);
     make_private_dir(&pki)?;
@@ -90,15 +91,15 @@ pub fn found(dir: &Path, replication: u8, ports: &Ports, lifetime: Option<Durati
     Ok(Founded { authority, config, peers, public_http: false })
 }
 
-/// A node with a file system of its own is there to have its power cut. Its certificate and its configuration must
-/// not go with it, however soon that is.
+/// Syncs a node's files. A node with its own file system exists for power cut tests, and its certificate and
+/// configuration must survive even an immediate cut.
 pub(super) fn sync(folder: &Path) -> Result {
     let synced = fs::File::open(folder).and_then(|folder| Ok(rustix::fs::syncfs(folder)?));
     synced.map_err(|error| Failure::local(folder, &error))
 }
 
-/// Makes a node's folder, certificate and configuration. A datanode needs no `peers`; `rack` is where it stands, if
-/// anywhere.
+/// Creates a node's directory, certificate and configuration. A datanode needs no `peers`, and `rack` is its rack, if
+/// it has one.
 pub fn make_node(layout: &Layout, fs: Option<Filesystem>, founded: &Founded, member: Member, rack: &str) -> Result {
     let Founded { authority, config, peers, public_http, .. } = founded;
     match fs {
@@ -121,8 +122,8 @@ pub fn make_node(layout: &Layout, fs: Option<Filesystem>, founded: &Founded, mem
     Ok(())
 }
 
-/// Gives the cluster datanodes until it has `count`. Each is entered in `cluster.toml` when it is complete; their
-/// numbers follow those that were ever given out, so that none is used twice.
+/// Adds datanodes until the cluster has `count`. Each is entered in `cluster.toml` when it is complete. Their IDs
+/// follow all that were ever assigned, so none is used twice.
 pub fn add_datanodes(layout: &Layout, settings: &mut Settings, config: &mut ClusterConfig, count: usize) -> Result {
     let authority = Authority::load(&layout.pki())?;
     let mut founded = Founded { authority, config: config.clone(), peers: Vec::new(), public_http: false };
@@ -148,19 +149,19 @@ pub fn add_datanodes(layout: &Layout, settings: &mut Settings, config: &mut Clus
     Ok(())
 }
 
-/// Makes the node's data folders now, because `must_exist` has it refuse an empty one from here on: a disk
-/// that is not mounted must not look like a node that has lost everything.
+/// Creates the node's data directories now, because `must_exist` makes it refuse an empty one from here on. An
+/// unmounted disk must not look like a node that has lost everything.
 fn prepare_datanode(config: &Path) -> Result {
     let failed = |error: anyhow::Error| Failure::failed(format!("cannot create the datanode's directories: {error:#}"));
     dfs_datanode::Config::load(config).map_err(failed).and_then(|config| dfs_datanode::prepare(&config).map_err(failed))
 }
 
-/// Takes away what `create` left when it failed half way. The folder was empty before.
+/// Removes what a failed `create` has left. The directory was empty before.
 pub fn discard(layout: &Layout, settings: &Settings) {
     let mut members = Member::all(Kind::Namenode, settings.namenodes);
     members.extend(Member::all(Kind::Datanode, settings.datanodes));
     for member in members {
-        // Best effort: the failure that led here is what gets told, and `up` names what stays.
+        // This is best effort: the command reports the original failure, and `up` names what remains.
         if settings.fs.is_none() || images::unmount(layout, member).is_ok() {
             let _ = fs::remove_dir_all(layout.folder(member));
             let _ = fs::remove_file(layout.image(member));
@@ -174,7 +175,7 @@ pub fn discard(layout: &Layout, settings: &Settings) {
 pub fn add_mount(layout: &Layout, config: &mut ClusterConfig, dir: PathBuf, options: &[String]) -> Result {
     let member = Member { kind: Kind::Mount, index: config.mounts.len() + 1 };
     let folder = layout.folder(member);
-    // May be there from an `up` that was cut off at this point.
+    // An `up` that was interrupted at this point may have left the directory.
     if !folder.is_dir() {
         make_private_dir(&folder)?;
     }
@@ -242,7 +243,7 @@ pub fn write_client_config(layout: &Layout, config: &ClusterConfig, member: Memb
     Ok(own.save(&layout.config(member))?)
 }
 
-/// Writes the script that starts `member`; again at every `up`, since this program may have moved.
+/// Writes the script that starts `member`. Every `up` rewrites it, because this program may have moved.
 pub fn write_start_script(
     layout: &Layout,
     settings: &Settings,
@@ -251,7 +252,7 @@ pub fn write_start_script(
     log: Option<&str>,
 ) -> Result {
     let binary = std::env::current_exe().map_err(|error| Failure::io("cannot find this program", &error))?;
-    // A binary that was replaced while it ran: the new one is under the old name.
+    // If the binary was replaced while it ran, the new one has the old name.
     let binary = binary.to_string_lossy().trim_end_matches(" (deleted)").to_owned();
     let config_file = layout.config(member);
     let mut command = settings.network_of(member).map_or_else(Vec::new, |network| network.prefix(member));
@@ -277,7 +278,7 @@ pub fn write_start_script(
     let image = settings.fs.is_some() && matches!(member.kind, Kind::Namenode | Kind::Datanode);
     let script = start_script(&text(&layout.dir)?, &member.name(), &command, image);
     let path = layout.start(member);
-    // A new inode: a shell that is reading the old script must not meet the new text.
+    // Create a new inode, so that a shell that is reading the old script does not see the new text.
     small_file::replace(&path, script, 0o755).map_err(|error| Failure::local(&path, &error))
 }
 
@@ -290,8 +291,8 @@ fn start_script(dir: &str, name: &str, command: &[String], image: bool) -> Strin
     } else {
         String::new()
     };
-    // The inner shell writes its own number and becomes the process: the pid file is there before the
-    // process does anything, and names no one else.
+    // The inner shell writes its own PID and then executes the program. The PID file therefore exists before the
+    // process does anything, and names no other process.
     format!(
         r#"#!/bin/sh
 # Starts {name} as `dfs up` does. Returns once the process has started; see {name}.log.
@@ -396,7 +397,7 @@ pub fn give_certificate(layout: &Layout, authority: &Authority, member: Member) 
     Ok(authority.issue(member.role(), member.id())?.save(&folder, &member.name())?)
 }
 
-/// Keys lie in it.
+/// Creates a directory that only its owner can enter, because it holds private keys.
 pub fn make_private_dir(path: &Path) -> Result {
     fs::DirBuilder::new().mode(0o700).create(path).map_err(|error| Failure::local(path, &error))
 }
@@ -484,7 +485,7 @@ mod tests {
         let dir = dir.path().canonicalize().unwrap();
         let layout = Layout::of(Some(&dir), Path::new("")).unwrap();
         let member = Member { kind: Kind::Namenode, index: 1 };
-        // Stands for the process: ends when the pipe that holds it open goes.
+        // A stand-in for the process, which ends when its pipe is closed.
         let pipe = dir.join("pipe");
         assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
         let words = ["sh", "-c", "echo started; read x <pipe; echo \"$1\"", "sh", &format!("{}/nn1/x", dir.display())];

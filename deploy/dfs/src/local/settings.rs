@@ -1,4 +1,4 @@
-//! What `dfs up` was asked for, kept in `up.toml`, so that a later `up` on the same folder agrees with it.
+//! The options of `dfs up`. They are saved in `up.toml`, so that a later `up` in the same directory agrees with them.
 
 use std::str::FromStr;
 use std::{fmt, fs};
@@ -20,7 +20,7 @@ const EXT4_MIN_BYTES: u64 = 128 << 20;
 /// A namenode's log and reserve fill a smaller image, and the namenode then refuses every change.
 const NEW_IMAGE_MIN_BYTES: u64 = 192 << 20;
 
-/// Their numbers end where those of the mounts begin.
+/// The IDs of datanodes must end where those of mounts begin.
 pub const DATANODES_MAX: usize = 64;
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -36,18 +36,18 @@ pub struct Settings {
     pub network: Option<u16>,
 }
 
-/// What was typed; `None` where nothing was.
+/// The options from the command line. `None` means that an option was not given.
 #[derive(Clone, Default, Debug)]
 pub struct Wishes {
     pub namenodes: Option<usize>,
     pub datanodes: Option<usize>,
     pub replication: Option<u8>,
     pub fs: Option<Filesystem>,
-    /// A flag: typed or not.
+    /// Whether `--netns` was given.
     pub netns: bool,
 }
 
-/// Whether a new group may have so many namenodes.
+/// Fails unless a new group may have this many namenodes.
 pub fn check_group(namenodes: usize) -> Result {
     if matches!(namenodes, 1 | 3 | 5) {
         return Ok(());
@@ -111,8 +111,8 @@ impl Settings {
         fs::write(&path, text).map_err(|error| Failure::local(&path, &error))
     }
 
-    /// Refuses what conflicts with the cluster that is there. More datanodes than there are is no contradiction: they
-    /// are added.
+    /// Refuses options that conflict with the existing cluster. A higher number of datanodes is no conflict, because
+    /// they are added.
     pub fn agree(&self, wishes: &Wishes, layout: &Layout) -> Result {
         if wishes.netns && self.network.is_none() {
             let message =
@@ -125,7 +125,7 @@ impl Settings {
         let fewer = wishes.datanodes.filter(|wished| *wished < self.datanodes);
         let shown = |fs: Option<Filesystem>| fs.map_or("none".to_owned(), |fs| fs.to_string());
         if let Some(wished) = wishes.namenodes.filter(|wished| *wished != self.namenodes) {
-            // More of them are added; fewer is a decision about which.
+            // Namenodes can be added, but to remove some, the user must choose which.
             if wished < self.namenodes {
                 let message = format!(
                     "--namenodes {wished}: the cluster in {} already has {}",

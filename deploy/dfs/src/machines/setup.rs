@@ -1,4 +1,5 @@
-//! How machines are going to have what they are given, kept in `setup.toml`, so that those that come later have it alike.
+//! The installation paths and options of a cluster's machines. They are saved in `setup.toml`, so that later machines
+//! get the same.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -24,7 +25,7 @@ pub struct Setup {
     pub public_http: bool,
 }
 
-/// What was typed; `None` where nothing was.
+/// The options from the command line. `None` means that an option was not given.
 #[derive(clap::Args, Clone, Default, Debug)]
 pub struct Wishes {
     /// Installation directory on each machine; default /var/lib/dfs, or for `add` the value given to `new`
@@ -42,7 +43,7 @@ pub struct Wishes {
     pub public_http: bool,
 }
 
-/// A path that stands in a unit as it is: systemd gives a meaning to spaces, quotes, `%` and `$`.
+/// Accepts a path that can appear unquoted in a unit. systemd gives a meaning to spaces, quotes, `%` and `$`.
 fn absolute(text: &str) -> std::result::Result<PathBuf, String> {
     let plain = |c: char| c.is_ascii_alphanumeric() || "/-_.+".contains(c);
     match text.starts_with('/') && text.chars().all(plain) {
@@ -62,7 +63,7 @@ impl Setup {
         let path = layout.setup_toml();
         let text = match config_file::read(&path) {
             Ok(text) => text,
-            // The cluster was made before there was such a file.
+            // The cluster is older than this file.
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Setup::new(wishes)),
             Err(error) => return Err(Failure::local(&path, &error)),
         };

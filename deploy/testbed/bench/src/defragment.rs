@@ -14,7 +14,7 @@ use super::rows::{Row, Rows, drop_caches, read_scattered, read_through, write_sc
 
 const STARTED: &str = "compaction started";
 
-/// The reader checks the leader's log after so many reads.
+/// The reader checks the leader's log after this many reads.
 const STEP_READS: u64 = 100;
 
 /// The leader defragments one region after the other. A longer gap ends the measurement.

@@ -41,14 +41,14 @@ const COPIES: u64 = 3;
 const POLL: Duration = Duration::from_millis(200);
 /// These open the reader's connections before the kill.
 const WARM_UP_READS: u64 = 100;
-/// Leaves the cores to the repair.
+/// The pause between reads leaves the cores to the repair.
 const READ_PAUSE: Duration = Duration::from_millis(10);
 
 const ROWS: [&str; 4] = ["detection", "repair after detection", "from the kill to three copies", "longest read"];
 /// One time for each of the [`ROWS`].
 type Round = [Duration; 4];
 
-/// Times from the death on.
+/// Durations from the server's death.
 pub struct Healed {
     /// Until the server counts as dead.
     pub noticed: Duration,

@@ -23,7 +23,7 @@ pub struct Options {
 }
 
 const DEADLINE: Duration = Duration::from_secs(60);
-/// Work goes on for so long before a death and after it.
+/// How long the workload runs before a kill and after it.
 const BEFORE: Duration = Duration::from_secs(1);
 const AFTER: Duration = Duration::from_secs(5);
 

@@ -71,7 +71,7 @@ struct Place {
 }
 
 impl Place {
-    /// The program, built if need be, and the folder, made and empty.
+    /// Returns the program, which is built if necessary, and a new empty folder.
     fn take(&self) -> Result<(PathBuf, PathBuf)> {
         let program = Build::Optimised.program(self.program.as_deref())?;
         ensure!(!self.dir.exists(), "{} exists; remove it or choose another by --dir", self.dir.display());

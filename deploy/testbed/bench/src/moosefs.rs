@@ -12,17 +12,18 @@ use crate::run::output;
 
 const MASTER: &str = "10.77.0.1";
 
-/// Last bytes of addresses: of the master, and of the first chunk server.
+/// The last bytes of the addresses of the master and of the first chunk server.
 const MASTER_HOST: usize = 1;
 const CHUNK_SERVER_HOST: usize = 11;
 
-/// How one is set up.
+/// The configuration of a MooseFS cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Setup {
     pub chunk_servers: usize,
-    /// Each part has a network of its own, with packets of at most so many bytes.
+    /// If set, each process has its own network namespace with this MTU.
     pub apart: Option<u32>,
-    /// The master syncs each change, and chunk servers a chunk when they close it: as much as they can be told.
+    /// The master syncs each change, and chunk servers sync a chunk when they close it. These are their most durable
+    /// settings.
     pub synced: bool,
     /// The master syncs each change, and the mounts cache neither attributes nor names.
     pub strict: bool,
@@ -57,7 +58,7 @@ pub struct MooseFs {
 }
 
 impl MooseFs {
-    /// Starts one with its data below `dir`.
+    /// Starts a cluster with its data below `dir`.
     pub fn start(dir: &Path, mounts: &[PathBuf], setup: Setup) -> Result<MooseFs> {
         let chunk_servers = setup.chunk_servers;
         let hosts = (CHUNK_SERVER_HOST..CHUNK_SERVER_HOST + chunk_servers).chain([MASTER_HOST]);
@@ -132,11 +133,11 @@ impl MooseFs {
         (0..chunk_servers).all(|number| listed.contains(&address(CHUNK_SERVER_HOST + number)))
     }
 
-    /// Of the chunks of a file, how many copies the one has that has the fewest.
+    /// The lowest number of copies among the chunks of a file.
     pub fn fewest_copies(&self, file: &Path) -> Result<u64> {
         let output = self.servers.command(MOUNT_HOST, "mfsfileinfo").arg("-q").arg(file).output()?;
         let said = String::from_utf8_lossy(&output.stdout);
-        // "chunks with 2 copies:   16", a line for each number that occurs.
+        // The output has a line such as "chunks with 2 copies:   16" for each number of copies.
         let counts = said.lines().filter_map(|line| {
             let (copies, chunks) = line.trim().strip_prefix("chunks with ")?.split_once(':')?;
             let copies = copies.split_whitespace().next()?.parse().ok()?;
@@ -146,7 +147,7 @@ impl MooseFs {
     }
 
     pub fn kill_chunk_server(&mut self, number: usize) -> Result<()> {
-        // Behind the master, in order.
+        // The chunk servers follow the master, in order.
         self.servers.kill(1 + number)
     }
 }

@@ -117,7 +117,7 @@ impl Side {
 /// The peers that are installed from Debian's packages, and so need no path of a program.
 const PACKAGED: [Side; 2] = [Side::Moosefs, Side::Cephfs];
 
-/// Of an ordinary network.
+/// The MTU of an ordinary network.
 pub(super) const MTU: u32 = 1500;
 
 struct Comparison<'a> {
@@ -209,14 +209,14 @@ impl Comparison<'_> {
         sides.retain(|(side, _)| !options.skip.contains(side));
         let mut results = Results::new();
         for round in 1..=options.rounds {
-            // Each side alone on the machine: an idle cluster beside it would cost it time.
+            // Run each side alone, because an idle cluster beside it would take processor time.
             for (side, program) in sides.iter().filter(|(side, _)| options.is_due(*side, round)) {
                 eprintln!("round {round} of {}: {}", options.rounds, side.name());
                 results.entry(*side).or_default().push(self.start_and_measure(*side, program, round)?);
             }
-            // No side always runs in the wake of the same other side.
+            // Vary the order, so that no side always follows the same other side.
             sides.swap(0, 1);
-            // Now, and not at the end: a comparison takes long, and may be broken off.
+            // Save after each round, because a comparison takes long and may be interrupted.
             if let Some(file) = &options.save {
                 save(file, options, &results, &Default::default())?;
             }

@@ -1,4 +1,4 @@
-//! The work that is measured, the same on whatever is mounted at a folder.
+//! The measured workloads, which are the same for every mounted file system.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Read;
@@ -18,14 +18,14 @@ use super::user::{NOBODY, as_root, as_user};
 /// One piece of a sequential transfer.
 const PIECE: usize = 1 << 20;
 
-/// Operations of the random rows.
+/// The number of operations in the rows with random I/O.
 pub const RANDOM_OPS: u64 = 2000;
 
-/// Workers of the rows that do many things at once.
+/// The number of workers in the concurrent rows.
 pub const WORKERS: u64 = 8;
 
-/// Until a mount has stored what it writes behind. FUSE does not tell it of `sync`, and before that time small files would be read
-/// out of its memory, however cold the kernel's caches are.
+/// How long a mount needs to store its buffered writes. FUSE does not forward `sync` to the mount. Until this time has
+/// passed, the mount would serve small files from its memory, even with cold kernel caches.
 const WRITTEN_BEHIND: Duration = Duration::from_secs(3);
 
 /// Rows that belong together, because one works on what the other has left. All are measured in this order.
@@ -55,16 +55,16 @@ pub enum Part {
     Crowd,
 }
 
-/// What to measure, and with how much.
+/// The workloads to measure, and their sizes.
 #[derive(Clone, Debug)]
 pub struct Sizes {
-    /// Of the sequential file. The image has a quarter of it.
+    /// The size of the sequential file. The image has a quarter of it.
     pub large_bytes: u64,
-    /// Small files. The existing directory gets half as many.
+    /// The number of small files. The existing directory gets half as many.
     pub files: u64,
-    /// Of the workloads that run for a fixed time.
+    /// The duration of the workloads that run for a fixed time.
     pub duration: Duration,
-    /// A folder of source code, copied, searched and unpacked. Without it these rows are left out.
+    /// A folder of source code to copy, search and unpack. Without it, those rows are left out.
     pub tree: Option<SourceTree>,
     pub storing: Storing,
 }
@@ -95,7 +95,7 @@ impl Storing {
     }
 }
 
-/// Source code on a local disk, in three shapes.
+/// Source code on a local disk, as a folder, an archive and a repository.
 #[derive(Clone, Debug)]
 pub struct SourceTree {
     pub folder: PathBuf,
@@ -325,7 +325,7 @@ impl Rows {
         let (copy, unpacked, clone) = (dir.join("copy"), dir.join("unpacked"), dir.join("clone"));
         let quiet = |command: &mut Command| {
             let status = command.stdout(Stdio::null()).stderr(Stdio::null()).status()?;
-            // 1 from grep: nothing was found, for which everything was read.
+            // grep exits with 1 if it finds nothing, which means that it has read everything.
             ensure!(matches!(status.code(), Some(0 | 1)), "{command:?}: {status}");
             Ok(())
         };
@@ -407,7 +407,7 @@ impl Rows {
         values.get(values.len() / 2).copied()
     }
 
-    /// The lowest and the highest ratio that a row had between two sides in one and the same round.
+    /// The lowest and the highest ratio of a row between two sides within one round.
     pub fn spread(ours: &[Rows], theirs: &[Rows], name: &str) -> Option<(f64, f64)> {
         let ratios = Rows::ratios(ours, theirs, name);
         Some((*ratios.first()?, *ratios.last()?))
@@ -433,7 +433,7 @@ pub fn repeat_for(duration: Duration, mut work: impl FnMut(u64) -> Result<()>) -
 }
 
 impl SourceTree {
-    /// Makes archive and repository of a folder of source code, beside it.
+    /// Creates an archive and a repository from a folder of source code, beside that folder.
     pub fn of(folder: &Path, files: u64) -> Result<SourceTree> {
         let (archive, repository) = (folder.with_extension("tar"), folder.with_extension("git"));
         let mut tar = Command::new("tar");
@@ -453,7 +453,7 @@ impl SourceTree {
     }
 }
 
-/// Runs `work` on so many threads and waits for all; the first error is returned.
+/// Runs `work` on `workers` threads and waits for all of them. Returns the first error.
 pub fn at_once(workers: u64, work: impl Fn(u64) -> Result<()> + Sync) -> Result<()> {
     let work = &work;
     std::thread::scope(|scope| {
@@ -502,8 +502,8 @@ fn wait_for_deletions() {
     rustix::fs::sync();
 }
 
-/// Memory that begins with a page, as `cp` and `dd` take it. Some processors copy a page four times as slowly to 16 bytes
-/// behind the start of one, which is where an allocator may or may not put a buffer.
+/// Returns a page-aligned buffer, as `cp` and `dd` use. Some processors copy a page four times as slowly to an address
+/// 16 bytes after a page boundary, where an allocator may happen to put a buffer.
 fn at_a_page(memory: &mut Vec<u8>, len: usize) -> &mut [u8] {
     const PAGE: usize = 4096;
     // In an unoptimised build, `resize` would fill the memory byte by byte.

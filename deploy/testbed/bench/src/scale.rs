@@ -323,8 +323,8 @@ impl Bed {
         Ok(times[1])
     }
 
-    /// Has a client without a cache look up one file after another for as long as `meanwhile` runs. Returns the median
-    /// and the 99th percentile of the latency.
+    /// Makes a client without a cache look up one file after another while `meanwhile` runs. Returns the median and the
+    /// 99th percentile of the latency.
     fn lookup_ms(&self, meanwhile: impl FnOnce()) -> Result<[f64; 2]> {
         let (config, directory, files, done) =
             (&self.config, self.directory, self.size.files(), AtomicBool::new(false));

@@ -109,7 +109,7 @@ impl Servers {
 impl Drop for Servers {
     fn drop(&mut self) {
         *cache_command() = None;
-        // Each step is attempted whatever became of the others.
+        // Attempt each step even if the others fail.
         for mount in &self.mounts {
             let _ = Command::new("umount").args(["-q", "-l"]).arg(mount).status();
         }
@@ -128,9 +128,9 @@ pub fn address(host: usize) -> String {
     format!("10.77.0.{host}")
 }
 
-/// Network namespaces, gone when this is dropped.
+/// Network namespaces, which are removed when this is dropped.
 struct Network {
-    /// Of all parts, or of the bridge between them.
+    /// The namespace of all processes, or of the bridge between them.
     name: String,
     apart: bool,
     made: Vec<String>,
@@ -175,13 +175,13 @@ impl Network {
 impl Drop for Network {
     fn drop(&mut self) {
         for name in self.made.iter().rev() {
-            // Best effort, each on its own.
+            // Try to delete each namespace, and ignore failures.
             let _ = Command::new("ip").args(["netns", "delete", name]).status();
         }
     }
 }
 
-/// A command in a namespace. Not by `ip netns exec`, which hides mounts.
+/// A command that runs in a namespace. It does not use `ip netns exec`, which hides mounts.
 fn enter(namespace: &str, program: impl AsRef<Path>) -> Command {
     let mut command = Command::new("nsenter");
     command.arg(format!("--net=/var/run/netns/{namespace}")).arg(program.as_ref());

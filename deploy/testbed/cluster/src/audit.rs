@@ -1,4 +1,4 @@
-//! An audit that asks no namenode: what lies on the datanodes' disks, verified file by file.
+//! An audit that verifies every chunk file on the datanodes' disks, without asking a namenode.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -17,13 +17,13 @@ pub struct DiskReplica {
     pub epoch: u64,
     pub len_bytes: u64,
     pub frames: u64,
-    /// Sealed, and not still open for appends or found damaged by its datanode.
+    /// The replica is sealed: it is not open for appends, and its datanode has not marked it as damaged.
     pub sealed: bool,
-    /// What is wrong with it; empty if every frame verifies.
+    /// The problems found. It is empty if every frame verifies.
     pub problems: Vec<String>,
 }
 
-/// Every chunk file of a node, also those that cannot be read as one.
+/// Verifies every chunk file of a node. The result includes files that are unreadable.
 pub fn replicas_of(cluster: &Cluster, node: &str) -> Result<Vec<DiskReplica>> {
     verified(cluster, node, files_of(cluster, node)?)
 }
@@ -35,10 +35,10 @@ pub(crate) fn files_of(cluster: &Cluster, node: &str) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// What these files of a node hold.
+/// Verifies these chunk files of a node.
 pub(crate) fn verified(cluster: &Cluster, node: &str, files: Vec<PathBuf>) -> Result<Vec<DiskReplica>> {
     let mut replicas = Vec::new();
-    // Not all at once: the kernel limits a command line.
+    // Use batches, because the kernel limits the length of a command line.
     for files in files.chunks(500) {
         let output = cluster.dfs(["datanode", "verify", "--json"]).args(files).output()?;
         let mut silent: BTreeSet<PathBuf> = files.iter().cloned().collect();
@@ -59,19 +59,19 @@ pub(crate) fn verified(cluster: &Cluster, node: &str, files: Vec<PathBuf>) -> Re
                 problems: problems.iter().map(Value::to_string).collect(),
             });
         }
-        // What has gone meanwhile belonged to a chunk that was deleted.
+        // A file that has disappeared meanwhile belonged to a deleted chunk.
         replicas.extend(silent.into_iter().filter(|path| path.exists()).map(|path| unreadable(node, path)));
     }
     Ok(replicas)
 }
 
-/// The chunk that a file should hold by its name, or 0.
+/// The chunk ID in a file's name, or 0.
 pub(crate) fn named(path: &Path) -> u64 {
     let stem = path.file_stem().map(|stem| stem.to_string_lossy().into_owned()).unwrap_or_default();
     u64::from_str_radix(&stem, 16).unwrap_or(0)
 }
 
-/// A file without a header that can be believed. Its name says which chunk it should hold.
+/// Describes a file that has no valid header. The chunk ID comes from its name.
 fn unreadable(node: &str, path: PathBuf) -> DiskReplica {
     DiskReplica {
         node: node.to_owned(),
@@ -85,8 +85,8 @@ fn unreadable(node: &str, path: PathBuf) -> DiskReplica {
     }
 }
 
-/// For each sealed chunk the datanodes among `nodes` that hold a replica whose every frame verifies.
-/// Fails if a replica is damaged or two of them differ in epoch or length.
+/// For each sealed chunk, returns the datanodes among `nodes` that hold an intact replica. Fails if a replica is
+/// damaged, or if two replicas differ in epoch or length.
 pub fn audit_replicas(cluster: &Cluster, nodes: &[String]) -> Result<BTreeMap<u64, Vec<String>>> {
     let mut found: BTreeMap<u64, (DiskReplica, Vec<String>)> = BTreeMap::new();
     for node in nodes {
@@ -104,8 +104,8 @@ pub fn audit_replicas(cluster: &Cluster, nodes: &[String]) -> Result<BTreeMap<u6
     Ok(found.into_iter().map(|(chunk, (_, nodes))| (chunk, nodes)).collect())
 }
 
-/// The chunk files in use below a datanode's folder: not what is in its trash or on its way in. A file
-/// that goes while we look belongs to a chunk that was deleted.
+/// Collects the chunk files in use below a datanode's folder, without its trash and incoming copies. A file that
+/// disappears during the scan belongs to a deleted chunk.
 fn chunk_files(folder: &Path, files: &mut Vec<PathBuf>) -> Result<()> {
     for entry in std::fs::read_dir(folder).with_context(|| folder.display().to_string())? {
         let entry = entry?;

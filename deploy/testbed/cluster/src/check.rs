@@ -1,4 +1,4 @@
-//! What must hold once every node runs again and nobody works: asked of the cluster, and counted on its disks.
+//! The invariants of an idle cluster in which all nodes run. The checks query the cluster and inspect its disks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -10,22 +10,21 @@ use crate::audit::{DiskReplica, files_of, named, replicas_of, verified};
 use crate::local::Cluster;
 use crate::verdict::{Invariant, Verdict};
 
-/// How long it took to come to rest.
+/// How long the cluster took to settle.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct AtRest {
-    /// Until a leader answered and every namenode had caught up.
+    /// The time until a leader answered and every namenode had caught up.
     pub serving: Duration,
-    /// Until every chunk had its replicas.
+    /// The time until every chunk had all its replicas.
     pub healthy: Duration,
-    /// Chunks whose replicas were read from the disks.
+    /// The number of chunks whose replicas were read from the disks.
     pub chunks: usize,
 }
 
-/// Waits until the cluster is healthy and then compares what it says with what is there. What does not hold is in
-/// the verdict.
+/// Waits until the cluster is healthy, and then compares its reports with its disks. Records violations in the verdict.
 ///
 /// # Errors
-/// When it did not become healthy, which is in the verdict as well: nothing further can be said of it then.
+/// If the cluster does not become healthy. The verdict records that too, and the remaining checks are skipped.
 pub fn check_at_rest(cluster: &Cluster, deadline: Duration, verdict: &mut Verdict) -> Result<AtRest> {
     let begun = Instant::now();
     verdict.hold(Invariant::NamenodesAgree, cluster.wait_caught_up(deadline))?;
@@ -37,8 +36,8 @@ pub fn check_at_rest(cluster: &Cluster, deadline: Duration, verdict: &mut Verdic
     Ok(AtRest { serving, healthy, chunks })
 }
 
-/// As `check_fsck`, with patience for copies: a chunk that its client has open is not waited for, and when the client
-/// seals it, it may turn out to have one copy less than it should. Nothing else is looked at twice.
+/// Like `check_fsck`, but retries while replicas are missing. The wait for health ignores open chunks, and a chunk can
+/// turn out to lack a replica when its client seals it. No other problem is retried.
 fn check_fsck_at_rest(cluster: &Cluster, deadline: Duration, verdict: &mut Verdict) -> Result<()> {
     let end = Instant::now() + deadline;
     loop {
@@ -52,7 +51,7 @@ fn check_fsck_at_rest(cluster: &Cluster, deadline: Duration, verdict: &mut Verdi
     }
 }
 
-/// `dfs fsck /`: namespace, counts and chunks add up.
+/// Checks with `dfs fsck /` that the namespace, the counts and the chunks are consistent.
 pub fn check_fsck(cluster: &Cluster, verdict: &mut Verdict) -> Result<()> {
     judge_fsck(&fsck(cluster)?, verdict)
 }
@@ -72,7 +71,7 @@ fn judge_fsck(report: &[Value], verdict: &mut Verdict) -> Result<()> {
     let problems = problems(report)?;
     verdict.fine(Invariant::UsageCounted, 1);
     verdict.fine(Invariant::NothingOrphaned, 1);
-    // What was never synced may be lost in a power cut. Whether more was is told by whoever wrote it.
+    // A power cut may lose data that was never synced. The workload that wrote the data checks whether more was lost.
     let only_lost = !problems.is_empty() && problems.iter().all(|problem| problem["kind"] == "lost");
     if let Some(line) = unhealthy.filter(|_| !only_lost) {
         let inconsistent = problems.iter().any(|problem| problem["kind"] == "inconsistent");
@@ -82,7 +81,7 @@ fn judge_fsck(report: &[Value], verdict: &mut Verdict) -> Result<()> {
     Ok(())
 }
 
-/// `dfs fsck / --files --locations --json`: a line for each file, then the verdict.
+/// Runs `dfs fsck / --files --locations --json`, which prints a line for each file and then the verdict.
 pub fn fsck(cluster: &Cluster) -> Result<Vec<Value>> {
     let output = cluster.output(["fsck", "/", "--files", "--locations", "--json"])?;
     let text = String::from_utf8(output.stdout)?;
@@ -91,8 +90,8 @@ pub fn fsck(cluster: &Cluster) -> Result<Vec<Value>> {
     Ok(lines)
 }
 
-/// As `check_disks`, with patience: a chunk that was open is sealed while we look, first by the namenodes and a moment
-/// later on each disk. What is wrong stays wrong.
+/// Like `check_disks`, but retries. An open chunk can be sealed during the check, first by the namenodes and a moment
+/// later on each disk. A real mismatch persists.
 fn check_disks_at_rest(cluster: &Cluster, deadline: Duration, verdict: &mut Verdict) -> Result<usize> {
     let end = Instant::now() + deadline;
     loop {
@@ -106,8 +105,8 @@ fn check_disks_at_rest(cluster: &Cluster, deadline: Duration, verdict: &mut Verd
     }
 }
 
-/// Every replica that the namenodes count lies on its disk, whole, with the same epoch and length; how many chunks
-/// that were.
+/// Checks that every replica that the namenodes count is intact on its disk, with the same epoch and length. Returns
+/// the number of chunks checked.
 pub fn check_disks(cluster: &Cluster, verdict: &mut Verdict) -> Result<usize> {
     let mut counted = counted_replicas(&fsck(cluster)?)?;
     let mut on_disk: BTreeMap<(u64, String), DiskReplica> = BTreeMap::new();
@@ -151,7 +150,8 @@ pub fn check_disks(cluster: &Cluster, verdict: &mut Verdict) -> Result<usize> {
     Ok(counted.len())
 }
 
-/// No disk keeps a sealed chunk that is not counted there, or that no file has; what is to be deleted is waited for.
+/// Checks that no disk keeps a sealed chunk that the namenodes do not count there, or that no file uses. Waits for
+/// pending deletions.
 pub fn check_nothing_left_over(cluster: &Cluster, deadline: Duration, verdict: &mut Verdict) -> Result<()> {
     let end = Instant::now() + deadline;
     loop {
@@ -167,7 +167,7 @@ pub fn check_nothing_left_over(cluster: &Cluster, deadline: Duration, verdict: &
     }
 }
 
-/// How many files there were, and those that should not be there.
+/// Returns the number of chunk files, and those that should not exist.
 fn left_over(cluster: &Cluster) -> Result<(u64, Vec<DiskReplica>)> {
     let report = fsck(cluster)?;
     let counted = counted_replicas(&report)?;
@@ -180,13 +180,13 @@ fn left_over(cluster: &Cluster) -> Result<(u64, Vec<DiskReplica>)> {
             Some(chunk) => !chunk.nodes.contains(&node),
             None => !open.contains(&named(path)),
         });
-        // A client may have chunks in which nothing is yet.
+        // A client may have open chunks that are still empty.
         left_over.extend(verified(cluster, &node, files)?.into_iter().filter(|replica| replica.sealed));
     }
     Ok((checked, left_over))
 }
 
-/// A sealed chunk as the namenodes have it.
+/// A sealed chunk as the namenodes report it.
 #[derive(Debug)]
 struct CountedChunk {
     number: u64,
@@ -196,7 +196,7 @@ struct CountedChunk {
     nodes: Vec<String>,
 }
 
-/// As the lines of files have them.
+/// The chunks that the per-file lines of `dfs fsck` list.
 fn chunks(fsck: &[Value]) -> impl Iterator<Item = &Value> {
     fsck.iter().filter_map(|line| line["extents"].as_array().and(line["chunks"].as_array())).flatten()
 }

@@ -1,7 +1,7 @@
-//! Numbers that look random and follow from a seed alone.
+//! Pseudo-random numbers that depend only on a seed.
 
-/// SplitMix64: the same throws for the same seed on every machine and in every version of this program, so
-/// that a printed seed is enough to repeat a run.
+/// SplitMix64. A seed gives the same sequence on every machine and in every version of this program, so a printed seed
+/// is enough to repeat a run.
 #[derive(Clone, Debug)]
 pub struct Dice(u64);
 
@@ -10,7 +10,7 @@ impl Dice {
         Dice(seed)
     }
 
-    /// Dice of their own for the part of a run called `name`: what is thrown elsewhere does not change them.
+    /// An independent generator for the part of a run called `name`. Numbers drawn elsewhere do not affect it.
     pub fn apart(seed: u64, name: &str) -> Dice {
         let hash = blake3::Hasher::new().update(&seed.to_le_bytes()).update(name.as_bytes()).finalize();
         let mut first = [0; 8];
@@ -26,14 +26,14 @@ impl Dice {
         mixed ^ (mixed >> 31)
     }
 
-    /// From `low` to `high`, both included.
+    /// A number from `low` to `high`, inclusive.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         assert!(low <= high, "{low} to {high} is no range");
         // The bias towards small numbers is below 2^-32 for every range used here.
         low + self.throw() % (high - low + 1)
     }
 
-    /// True once in `n` throws.
+    /// True with a probability of one in `n`.
     pub fn one_in(&mut self, n: u64) -> bool {
         self.throw().is_multiple_of(n)
     }
@@ -43,7 +43,7 @@ impl Dice {
         &from[self.between(0, from.len() as u64 - 1) as usize]
     }
 
-    /// Some of them, at least one, in their order.
+    /// A random selection of at least one item, in the original order.
     pub fn some<T: Clone>(&mut self, from: &[T]) -> Vec<T> {
         loop {
             let chosen: Vec<T> = from.iter().filter(|_| self.one_in(2)).cloned().collect();

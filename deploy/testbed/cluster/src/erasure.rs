@@ -35,7 +35,7 @@ impl Files {
         cluster.run(["rm", path]).map(drop)
     }
 
-    /// Fails unless every file reads back whole and right.
+    /// Fails unless every file reads back complete and correct.
     pub fn verify(&self, cluster: &Cluster) -> Result<()> {
         for (path, bytes) in &self.0 {
             let output = cluster.output(["cat", path])?;
@@ -137,7 +137,7 @@ pub fn audit(cluster: &Cluster) -> Result<Vec<Stripe>> {
 pub fn settle(cluster: &Cluster, deadline: Duration) -> Result<Vec<Stripe>> {
     wait_encoded(cluster, deadline)?;
     let mut last = audit(cluster);
-    // The audit's own error says more than a timeout.
+    // The audit's own error is more informative than a timeout.
     let _ = poll_until(deadline, "the stripes are in order", || {
         if last.is_err() {
             std::thread::sleep(Duration::from_millis(300));

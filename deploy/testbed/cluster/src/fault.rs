@@ -1,5 +1,5 @@
-//! Faults to give a running cluster. Each lasts until it is undone, which also happens when it is dropped:
-//! a test that panics leaves no stopped process, no full disk and no tracer behind.
+//! Faults to inject into a running cluster. A fault lasts until it is undone or dropped, so a test that panics leaves
+//! no stopped process, full disk or tracer behind.
 
 pub mod calls;
 pub mod clock;
@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
-/// A fault that is in force.
+/// An active fault.
 #[must_use = "a fault that is dropped is undone at once"]
 pub struct Fault<'a> {
     what: String,
@@ -26,15 +26,15 @@ pub struct Fault<'a> {
 type Undo<'a> = Box<dyn FnOnce() -> Result<()> + 'a>;
 
 impl<'a> Fault<'a> {
-    /// `what` is for messages; `undo` is called once.
+    /// `what` describes the fault in messages. `undo` is called once.
     pub fn new(what: impl Into<String>, undo: impl FnOnce() -> Result<()> + 'a) -> Fault<'a> {
         Fault { what: what.into(), undo: Some(Box::new(undo)) }
     }
 
-    /// Ends it.
+    /// Ends the fault.
     ///
     /// # Errors
-    /// When the state of before could not be brought back, a node that does not start for example.
+    /// If the previous state cannot be restored, for example because a node does not start.
     pub fn undo(mut self) -> Result<()> {
         self.undo.take().map_or(Ok(()), |undo| undo()).with_context(|| format!("after {}", self.what))
     }
@@ -56,7 +56,7 @@ impl fmt::Display for Fault<'_> {
     }
 }
 
-/// How often something is looked at that is waited for.
+/// The interval at which waits poll their condition.
 const POLL: Duration = Duration::from_millis(10);
 
 /// Waits until `done`. Fails with `what` when it takes longer than `deadline`.
@@ -71,7 +71,7 @@ pub fn poll_until(deadline: Duration, what: &str, mut done: impl FnMut() -> Resu
     Ok(())
 }
 
-/// Runs one of the system's tools; what it says on stderr becomes the error.
+/// Runs a system tool. If the tool fails, its stderr becomes the error.
 pub(crate) fn tool(command: &mut Command) -> Result<()> {
     let path = format!("{}:/usr/sbin:/sbin", std::env::var("PATH").unwrap_or_default());
     let line = format!("{command:?}");

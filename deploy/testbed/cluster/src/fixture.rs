@@ -1,10 +1,10 @@
-//! Data folders that were written by the program as it was at some time, kept in `deploy/testbed/fixtures`. Whatever is
-//! changed on disk or in a message later, they must open, and hold what their lists say.
+//! Data folders that earlier versions of the program wrote, kept in `deploy/testbed/fixtures`. After any later change
+//! to a stored format or a message, they must still open and match their manifests.
 //!
-//! A fixture is a folder of `dfs up` after an orderly `dfs down`, packed, and a list of what must be found in it. What
-//! belongs to the machine on which it was made is left out (logs, start scripts, RocksDB's own logs) or is rewritten
-//! when it is opened, as an administrator does who moves a cluster: the ports, and the place of the mount. Paths in
-//! configurations are relative to them, and the certificates of `dfs up` never expire.
+//! A fixture is an archive of a `dfs up` folder after a clean `dfs down`, and a manifest of its expected contents. The
+//! archive omits machine-specific files: logs, start scripts and RocksDB's own logs. Opening a fixture rewrites the
+//! ports and the mount point, as an administrator would when moving a cluster. Paths in configuration files are
+//! relative to those files, and the certificates of `dfs up` never expire.
 
 mod contents;
 mod manifest;
@@ -24,17 +24,17 @@ use crate::local::{Cluster, Layout};
 use crate::ports::PortBlock;
 pub use manifest::Manifest;
 
-/// Nodes of every fixture.
+/// The number of nodes in every fixture.
 pub const NAMENODES: usize = 3;
 pub const DATANODES: usize = 3;
 
 const ARCHIVE: &str = "data.tar.gz";
 const LIST: &str = "manifest.jsonl";
 
-/// What stands for the mount point while a fixture is packed: where it really was is no part of it.
+/// Replaces the mount point in a packed fixture, so that the archive does not contain the real path.
 const NO_MOUNT: &str = "/nonexistent/mount";
 
-/// Passing it means "never".
+/// A wait that exceeds this deadline is treated as a hang.
 const DEADLINE: Duration = Duration::from_secs(180);
 
 pub struct Fixture {
@@ -42,15 +42,15 @@ pub struct Fixture {
 }
 
 impl Fixture {
-    /// Every fixture there is, the oldest name first.
+    /// All fixtures, with the oldest name first.
     pub fn all() -> Result<Vec<Fixture>> {
         let entries = fs::read_dir(folder()).with_context(|| folder().display().to_string())?;
         let paths = entries.map(|entry| Ok(entry?.path())).collect::<Result<BTreeSet<PathBuf>>>()?;
         Ok(paths.into_iter().filter(|path| path.is_dir()).map(|folder| Fixture { folder }).collect())
     }
 
-    /// Has the program at `program` write a new one. `scratch` is an empty folder, on a file system that keeps extended
-    /// attributes and lists.
+    /// Creates a fixture with the program at `program`. `scratch` must be an empty folder on a file system that
+    /// supports extended attributes and ACLs.
     pub fn make(program: &Path, name: &str, scratch: &Path) -> Result<Fixture> {
         let fixture = Fixture { folder: folder().join(name) };
         ensure!(!fixture.folder.exists(), "{} is there already, and is never changed", fixture.folder.display());
@@ -83,7 +83,7 @@ impl Fixture {
         self.folder.file_name().unwrap_or_default().to_string_lossy().into_owned()
     }
 
-    /// Bytes of its archive.
+    /// The size of its archive in bytes.
     pub fn len_bytes(&self) -> Result<u64> {
         Ok(fs::metadata(self.folder.join(ARCHIVE))?.len())
     }
@@ -94,8 +94,8 @@ impl Fixture {
         Manifest::from_text(&text).with_context(|| path.display().to_string())
     }
 
-    /// Unpacks it into `dir`, moves it to ports that are free now, and starts it with the program at `program` and
-    /// these mounts, of which there is one at least.
+    /// Unpacks the fixture into `dir`, moves it to free ports, and starts it with the program at `program`. `mounts`
+    /// must not be empty.
     pub fn open(&self, program: &Path, dir: &Path, mounts: &[PathBuf], extra: &[&str]) -> Result<Cluster> {
         fs::create_dir_all(dir)?;
         let archive = self.folder.join(ARCHIVE);
@@ -113,7 +113,7 @@ impl Fixture {
     }
 }
 
-/// `dfs fsck /` finds nothing.
+/// Fails if `dfs fsck /` finds a problem.
 pub fn expect_fsck_clean(cluster: &Cluster) -> Result<()> {
     let said = cluster.run(["fsck", "/"])?;
     ensure!(said.contains("is HEALTHY"), "{said}");
@@ -121,19 +121,20 @@ pub fn expect_fsck_clean(cluster: &Cluster) -> Result<()> {
 }
 
 fn folder() -> PathBuf {
-    // As cargo says now, and not when this was compiled: checkouts that share a target folder share compiled crates.
+    // Prefer the value at run time to the one at compile time, because checkouts that share a target folder share
+    // compiled crates.
     let here = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
     PathBuf::from(here).with_file_name("fixtures")
 }
 
-/// The options of the mounts are those that stand in the data.
+/// The mounts use the options that are stored in the fixture.
 fn layout(mounts: &[PathBuf]) -> Layout {
     let (mounts, mount_options) = (mounts.to_vec(), Vec::new());
     Layout { namenodes: NAMENODES, datanodes: DATANODES, mounts, mount_options, ..Layout::default() }
 }
 
-/// What a cluster has behind it after a while: a snapshot, a log that begins after it, several terms, a file with fewer
-/// copies.
+/// Gives the cluster a realistic history: a Raft snapshot, a log that begins after it, several terms, and a file with
+/// fewer replicas.
 fn history(cluster: &Cluster) -> Result<()> {
     cluster.run(["setrep", "2", "/one-byte"])?;
     cluster.run(["namenode", "purge-log"])?;
@@ -143,13 +144,13 @@ fn history(cluster: &Cluster) -> Result<()> {
     cluster.wait_caught_up(DEADLINE)
 }
 
-/// Packs what belongs to a cluster, without what belongs to the machine it ran on.
+/// Packs the cluster's data, without the machine-specific files.
 fn pack(data: &Path, archive: &Path) -> Result<()> {
     for path in files(data)? {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         let of_the_machine = path.parent() == Some(data)
             && (name == "up.lock" || [".log", ".start", ".pid"].iter().any(|end| name.ends_with(end)));
-        // RocksDB's own: what it did, in words.
+        // `LOG` files are RocksDB's diagnostic logs.
         if of_the_machine || name == "LOG" || name.starts_with("LOG.old") {
             fs::remove_file(&path)?;
         }
@@ -175,7 +176,7 @@ fn files(folder: &Path) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-/// Configurations, and what datanodes have learnt about the namenodes, which they keep in the same way.
+/// The configuration files, and the files in which datanodes store the namenodes' addresses in the same format.
 fn settings(data: &Path) -> Result<Vec<PathBuf>> {
     Ok(files(data)?.into_iter().filter(|path| path.extension().is_some_and(|end| end == "toml")).collect())
 }
@@ -192,10 +193,10 @@ fn path_text(path: &Path) -> Result<&str> {
     path.to_str().with_context(|| format!("{} is no UTF-8", path.display()))
 }
 
-/// In front of every port of a local cluster.
+/// The prefix of every port in a local cluster's addresses.
 const HOST: &str = "127.0.0.1:";
 
-/// The ports that a text names, and the rest of the text behind each.
+/// The ports in a text, each with the text that follows it.
 fn ports_in(text: &str) -> impl Iterator<Item = (u16, &str)> {
     text.split(HOST).skip(1).filter_map(|rest| {
         let digits = rest.find(|c: char| !c.is_ascii_digit()).unwrap_or(rest.len());
@@ -203,7 +204,7 @@ fn ports_in(text: &str) -> impl Iterator<Item = (u16, &str)> {
     })
 }
 
-/// The same text with every port so much higher.
+/// Returns the text with `shift` added to every port.
 fn moved(text: &str, shift: u16) -> String {
     let front = text.split(HOST).next().unwrap_or_default().to_owned();
     ports_in(text).fold(front, |text, (port, rest)| format!("{text}{HOST}{}{rest}", port + shift))
@@ -219,10 +220,10 @@ fn ports(data: &Path) -> Result<BTreeSet<u16>> {
     Ok(ports)
 }
 
-/// Runs the namenodes alone until the group knows where each of them is reached now.
+/// Runs only the namenodes, until the Raft group has recorded their new addresses.
 ///
-/// `dfs up` would start the datanodes at the same time. They ask the group who the namenodes are, would be told the old
-/// addresses, believe those more than their configuration, and never find anybody again.
+/// `dfs up` would start the datanodes at the same time. They would ask the group for the namenodes' addresses, get the
+/// old ones, prefer those to their configuration, and never reach a namenode again.
 fn tell_namenodes(program: &Path, data: &Path) -> Result<()> {
     let ports = ports(data)?;
     let mut namenodes = Namenodes::default();
@@ -242,7 +243,7 @@ fn tell_namenodes(program: &Path, data: &Path) -> Result<()> {
     })
 }
 
-/// Namenodes without `dfs up`. Dropped, they are stopped in order.
+/// Namenodes that were started without `dfs up`. Dropping this stops them cleanly.
 #[derive(Default)]
 struct Namenodes(Vec<Child>);
 
@@ -260,7 +261,7 @@ impl Namenodes {
 impl Drop for Namenodes {
     fn drop(&mut self) {
         for pid in self.0.iter().filter_map(|child| Pid::from_raw(child.id().cast_signed())) {
-            // It may have ended by itself; until it is waited for, nobody else has its number.
+            // The process may have exited already. Its PID cannot be reused until it has been reaped.
             let _ = kill_process(pid, Signal::TERM);
         }
         for child in &mut self.0 {

@@ -1,9 +1,9 @@
-//! Peers that mean harm, without a certificate: whoever can send datagrams to a node's ports, and has listened to
-//! others.
+//! Simulates hostile peers that have no certificate, but can send datagrams to a node's ports and have recorded other
+//! peers' traffic.
 //!
-//! A relay listens while a client works. What it has recorded is sent again, whole, cut short or changed, among noise
-//! of many shapes. The first datagrams of a client, sent again, begin handshakes that nobody ends; there is no QUIC
-//! here, and none is needed for that.
+//! A relay records a client's datagrams. The test then replays them whole, truncated or modified, among several kinds
+//! of noise. Replaying a client's first datagrams starts handshakes that never finish, so this module needs no QUIC
+//! implementation.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -16,26 +16,26 @@ use anyhow::{Context, Result, anyhow, ensure};
 
 use crate::dice::Dice;
 
-/// What is sent.
+/// The kinds of hostile datagram.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Datagram {
     /// Random bytes of any length that fits into a packet.
     Noise,
     /// Random bytes, up to as many as UDP carries.
     Oversized,
-    /// The first packet of a connection in a version that nobody speaks: a server has to answer with its own ones.
+    /// An Initial packet with an unknown version. A server must reply with the versions that it supports.
     UnknownVersion,
-    /// The first packet of a connection as far as it can be read without keys.
+    /// An Initial packet whose unencrypted part is valid.
     ForgedInitial,
-    /// A packet of a connection that nobody knows.
+    /// A packet of an unknown connection.
     ForgedShort,
-    /// As a client has sent it.
+    /// An unchanged datagram of a client.
     Replayed,
     /// The first datagram of a client, which begins a handshake.
     HalfOpen,
-    /// The front part of what a client has sent.
+    /// A prefix of a client's datagram.
     Truncated,
-    /// One bit of it is another.
+    /// A client's datagram with one bit flipped.
     Flipped,
 }
 
@@ -53,19 +53,19 @@ impl Datagram {
     ];
 }
 
-/// From RFC 9000: a client's first datagram has at least so many bytes, and servers ignore shorter ones.
+/// The minimum size of a client's first datagram, from RFC 9000. Servers ignore shorter ones.
 const INITIAL_MIN: usize = 1200;
 
-/// What fits into a packet of an Ethernet.
+/// The largest payload that fits into an Ethernet frame.
 const PACKET_MAX: u64 = 1472;
 
-/// What fits into a datagram of IPv4.
+/// The largest payload of a UDP datagram over IPv4.
 const DATAGRAM_MAX: u64 = 65_507;
 
 /// Long header, fixed bit, type Initial.
 const INITIAL: u8 = 0xc0;
 
-/// The bytes of a datagram of this kind; what was recorded must not be empty.
+/// Builds a datagram of this kind. `recorded` must not be empty.
 fn forge(kind: Datagram, recorded: &Recording, dice: &mut Dice) -> Vec<u8> {
     match kind {
         Datagram::Noise => random(dice.between(1, PACKET_MAX), dice),
@@ -92,7 +92,7 @@ fn forge(kind: Datagram, recorded: &Recording, dice: &mut Dice) -> Vec<u8> {
     }
 }
 
-/// A first packet whose header reads well and whose rest is random: numbers of the connection of 8 bytes, no token.
+/// An Initial packet with a valid header and a random payload. It has 8-byte connection IDs and no token.
 fn initial(version: u32, dice: &mut Dice) -> Vec<u8> {
     let mut bytes = vec![INITIAL];
     bytes.extend(version.to_be_bytes());
@@ -101,7 +101,7 @@ fn initial(version: u32, dice: &mut Dice) -> Vec<u8> {
         bytes.extend(dice.throw().to_be_bytes());
     }
     bytes.push(0);
-    // The length of what follows, in a number of two bytes.
+    // The length of the rest, as a two-byte number.
     let rest = INITIAL_MIN - bytes.len() - 2;
     bytes.extend((0x4000 | rest as u16).to_be_bytes());
     bytes.extend(random(rest as u64, dice));
@@ -114,7 +114,7 @@ fn random(len: u64, dice: &mut Dice) -> Vec<u8> {
     bytes
 }
 
-/// What clients have sent.
+/// The datagrams that clients have sent.
 #[derive(Clone, Default, Debug)]
 pub struct Recording {
     /// Every datagram, each once.
@@ -140,24 +140,24 @@ impl Recording {
 }
 
 fn begins_connection(datagram: &[u8]) -> bool {
-    // The two bits behind the fixed one are the type, and Initial is 0.
+    // The two bits after the fixed bit are the type, and Initial is 0.
     datagram.len() >= INITIAL_MIN && datagram[0] & 0xf0 == INITIAL
 }
 
-/// Stands between clients and nodes, and writes down what clients send.
+/// Forwards datagrams between clients and a node, and records what the clients send.
 pub struct Relay {
-    /// Where a client finds the node that it takes this for.
+    /// The address that a client uses in place of the node's.
     pub addr: SocketAddr,
     stop: Arc<AtomicBool>,
     recorded: Arc<Mutex<Recording>>,
     thread: Option<JoinHandle<()>>,
 }
 
-/// How long a thread sleeps in a call before it looks whether it should end.
+/// How long a thread blocks in a call before it checks whether to stop.
 const PATIENCE: Duration = Duration::from_millis(2);
 
 impl Relay {
-    /// In front of this node; in front of nobody, if it is to swallow what clients send.
+    /// Starts a relay to this node. Without a node, the relay only records and discards what clients send.
     pub fn start(node: Option<SocketAddr>) -> Result<Relay> {
         let front = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
         let addr = front.local_addr()?;
@@ -179,7 +179,7 @@ impl Relay {
                     {
                         backs.insert(client, back);
                     }
-                    // What is lost on the way is repeated by those who speak QUIC.
+                    // QUIC retransmits any datagram that is lost here.
                     let _ = backs.get(&client).map(|back| back.send(&bytes[..len]));
                 }
                 for (client, back) in &backs {
@@ -192,7 +192,7 @@ impl Relay {
         Ok(Relay { addr, stop, recorded, thread: Some(thread) })
     }
 
-    /// Ends it, and gives what it has heard.
+    /// Stops the relay and returns its recording.
     pub fn finish(mut self) -> Result<Recording> {
         self.stop.store(true, Ordering::Relaxed);
         let thread = self.thread.take().context("it runs")?;
@@ -202,13 +202,13 @@ impl Relay {
 }
 
 impl Drop for Relay {
-    /// The thread ends by itself within moments.
+    /// The thread exits shortly afterwards.
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
     }
 }
 
-/// A socket that does not wait.
+/// A non-blocking socket.
 fn connected(node: SocketAddr) -> std::io::Result<UdpSocket> {
     let socket = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
     socket.connect(node)?;
@@ -216,13 +216,13 @@ fn connected(node: SocketAddr) -> std::io::Result<UdpSocket> {
     Ok(socket)
 }
 
-/// So many sockets send in turn: the nodes see as many strangers.
+/// The number of sockets that send in turn. The nodes see each as a separate peer.
 const SENDERS: usize = 16;
 
-/// Between two bursts.
+/// The interval between two bursts.
 const TICK: Duration = Duration::from_millis(10);
 
-/// Sends hostile datagrams to every address until it is ended, so many a second in all.
+/// Sends hostile datagrams to every address, at a given total rate, until it is stopped.
 pub struct Assault {
     stop: Arc<AtomicBool>,
     thread: Option<JoinHandle<AssaultReport>>,
@@ -239,7 +239,7 @@ pub struct AssaultReport {
 }
 
 impl AssaultReport {
-    /// Datagrams of all kinds.
+    /// The total number of datagrams of all kinds.
     pub fn datagrams(&self) -> u64 {
         self.sent.values().sum()
     }
@@ -262,11 +262,11 @@ impl Assault {
             let (mut dice, mut report, begun) =
                 (Dice::apart(seed, "assault"), AssaultReport::default(), Instant::now());
             while !stopped.load(Ordering::Relaxed) {
-                // What was missed while others had the processor is not made up for: the rate is a limit.
+                // The rate is an upper limit, so the thread does not catch up after it has been descheduled.
                 for _ in 0..per_second / (1000 / TICK.as_millis() as u64) {
                     let (kind, target, sender) = (*dice.pick(&Datagram::ALL), dice.pick(&targets), dice.pick(&senders));
                     let bytes = forge(kind, &recorded, &mut dice);
-                    // A node that does not run answers a datagram with an error of the next call.
+                    // A datagram to a stopped node makes the next call on the socket fail.
                     if sender.send_to(&bytes, target).is_ok() {
                         *report.sent.entry(kind).or_default() += 1;
                         report.sent_bytes += bytes.len() as u64;
@@ -289,7 +289,7 @@ impl Assault {
 }
 
 impl Drop for Assault {
-    /// The thread ends by itself within moments.
+    /// The thread exits shortly afterwards.
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
     }
@@ -324,7 +324,8 @@ mod tests {
         recorded.add(recording());
         assert_eq!((recorded.sent.len(), recorded.first.len()), (2, 1));
         assert_eq!(recorded.first[0].len(), INITIAL_MIN);
-        // A handshake packet is long too, and a first one that is short is none.
+        // A Handshake packet also has a long header, and an Initial packet that is too short does not begin a
+        // connection.
         assert!(!begins_connection(&[0xe0; 1200]) && !begins_connection(&[0xc0; 1199]));
     }
 

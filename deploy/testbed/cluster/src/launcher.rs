@@ -1,8 +1,8 @@
-//! Starts programs from a process that has nothing open.
+//! Starts programs from a process that has no files open.
 //!
-//! A process that is forked off has its parent's files open and closes them when it runs its program. For one on a
-//! mount that is a request to the mount, which takes as long as the cluster does not answer: it would not start the
-//! very nodes that are waited for, or mend the link. So a shell is started before there is anything to inherit.
+//! A forked child inherits its parent's open files and closes them at `exec`. Closing a file on a mount sends a request
+//! that blocks while the cluster is unavailable, so the child could not start the missing nodes or restore a link. The
+//! launcher therefore starts a shell before there are any files to inherit.
 
 use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Write};
@@ -28,24 +28,24 @@ struct Orders {
     last: u64,
 }
 
-/// Who waits for the exit code of which order.
+/// The callers that wait for an exit code, by the number of their command.
 type Waiting = Arc<Mutex<HashMap<u64, Sender<i32>>>>;
 
 impl Launcher {
     pub fn new() -> Result<Launcher> {
-        // Ctrl-C ends a torture after the round under way, for which nodes are still to be started.
+        // Ctrl-C ends a torture run only after the current round, which may still need to start nodes.
         let mut shell = Command::new("sh");
         let mut shell = shell.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("sh")?;
         let stdin = shell.stdin.take().context("the shell has no input")?;
         let stdout = shell.stdout.take().context("the shell has no output")?;
         let waiting = Waiting::default();
         let hears = waiting.clone();
-        // Ends with the shell.
+        // The thread ends when the shell exits.
         std::thread::spawn(move || hear(stdout, &hears));
         Ok(Launcher { shell, orders: Mutex::new(Orders { stdin, last: 0 }), waiting })
     }
 
-    /// Runs a program with its arguments to its end. Several may run at the same time.
+    /// Runs a program with its arguments, and waits until it exits. Several programs may run at the same time.
     pub fn run(&self, words: &[&str]) -> Result<()> {
         let (sender, outcome) = channel();
         let quoted: Vec<String> = words.iter().map(|word| format!("'{}'", word.replace('\'', r"'\''"))).collect();
@@ -67,13 +67,13 @@ impl Launcher {
 
 impl Drop for Launcher {
     fn drop(&mut self) {
-        // Nothing that it has started is in its process group's care.
+        // Killing the shell does not affect the processes that it has started.
         let _ = self.shell.kill();
         let _ = self.shell.wait();
     }
 }
 
-/// Lines of a number and an exit code.
+/// Reads lines that each have a command's number and its exit code.
 fn hear(stdout: ChildStdout, waiting: &Waiting) {
     for line in BufReader::new(stdout).lines().map_while(Result::ok) {
         let mut words = line.split(' ');
@@ -81,11 +81,11 @@ fn hear(stdout: ChildStdout, waiting: &Waiting) {
         if let (Some(number), Some(code)) = (number(), number())
             && let Some(sender) = locked(waiting).remove(&number.unsigned_abs())
         {
-            // Who asked may not have waited.
+            // The caller may have stopped waiting.
             let _ = sender.send(code as i32);
         }
     }
-    // Nobody answers any more.
+    // The shell has exited, so no more replies will arrive.
     locked(waiting).clear();
 }
 

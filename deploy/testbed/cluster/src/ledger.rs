@@ -1,4 +1,4 @@
-//! A ledger of acknowledged operations: what a program was told is safe, to be checked after a fault.
+//! A ledger of the operations that the file system has acknowledged, to be checked after a fault.
 
 mod book;
 
@@ -19,22 +19,22 @@ use crate::verdict::{Invariant, Verdict};
 pub use book::Names;
 use book::{Book, Finding, State, Step};
 
-/// Writers that create, append, sync, rename and remove files in folders of their own, one step after the other,
-/// and write down each only after it has been acknowledged.
+/// Writers that create, append to, sync, rename and remove files, each in its own folder and one step at a time. A
+/// writer records a step only after the file system has acknowledged it.
 pub struct Ledger {
     dir: PathBuf,
-    /// Open from the beginning: a sync of it that succeeds has stored all that was done on this mount.
+    /// Stays open from the start. If a sync of it succeeds, all changes on this mount have been stored.
     folder: File,
     shared: Arc<Shared>,
     writers: Vec<JoinHandle<Outcome>>,
 }
 
-/// What writers do about an error of the file system.
+/// How writers react to an error from the file system.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OnError {
-    /// End, where no error may show.
+    /// Stop. This is for tests in which no error is allowed.
     Stop,
-    /// Note that the step may have happened, and go on with another.
+    /// Record that the step may have happened, and continue with another.
     GoOn,
 }
 
@@ -58,15 +58,15 @@ struct Outcome {
 pub struct CallError {
     /// Its `errno`.
     pub errno: Option<i32>,
-    /// Which call it was, on which path.
+    /// The name of the call and its path.
     pub text: String,
     pub at: Instant,
 }
 
-/// The whole of what was acknowledged.
+/// Everything that the file system acknowledged.
 #[derive(Debug)]
 pub struct LedgerReport {
-    /// How long each system call took, the longest last.
+    /// The duration of each system call, in ascending order.
     pub calls: Vec<Duration>,
     /// Steps that were acknowledged.
     pub steps: u64,
@@ -76,8 +76,8 @@ pub struct LedgerReport {
 }
 
 impl Ledger {
-    /// Starts `writers` threads that end at the first error, each in a folder of its own below `dir`. Bytes come
-    /// from `seed`.
+    /// Starts `writers` threads that stop at the first error, each in its own folder below `dir`. `seed` determines the
+    /// data.
     pub fn start(dir: &Path, writers: usize, seed: u64) -> Result<Ledger> {
         Ledger::start_with(dir, writers, seed, OnError::Stop, Names::Committed)
     }
@@ -97,7 +97,7 @@ impl Ledger {
         Ok(Ledger { dir: dir.to_owned(), folder, shared, writers })
     }
 
-    /// Whether a writer has ended, which it does by itself only on an error.
+    /// Whether a writer has stopped by itself, which it does only after an error.
     pub fn has_failed(&self) -> bool {
         self.writers.iter().any(JoinHandle::is_finished)
     }
@@ -107,10 +107,10 @@ impl Ledger {
         self.shared.acknowledged.load(Ordering::Relaxed)
     }
 
-    /// Waits until so many more steps have been acknowledged.
+    /// Waits until `steps` more steps have been acknowledged.
     ///
     /// # Errors
-    /// When a writer has met an error, or it takes longer than `deadline`.
+    /// If a writer gets an error, or the wait takes longer than `deadline`.
     pub fn go_on(&self, steps: u64, deadline: Duration) -> Result<()> {
         let (goal, end) = (self.acknowledged() + steps, Instant::now() + deadline);
         while self.acknowledged() < goal {
@@ -125,7 +125,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Ends the writers. An error that any of them met is this error.
+    /// Stops the writers, and fails if any of them got an error.
     pub fn finish(self) -> Result<LedgerReport> {
         let report = self.abandon()?;
         match report.errors.first() {
@@ -134,8 +134,8 @@ impl Ledger {
         }
     }
 
-    /// Ends writers whose file system was taken away: an error only ends a writer, and what it had been
-    /// told before that still counts.
+    /// Stops writers whose file system has gone away. Their errors are ignored, and the steps that were acknowledged
+    /// before still count.
     pub fn abandon(mut self) -> Result<LedgerReport> {
         self.shared.stop.store(true, Ordering::Relaxed);
         let (dir, writers) = (std::mem::take(&mut self.dir), std::mem::take(&mut self.writers));
@@ -147,7 +147,7 @@ impl Ledger {
             report.errors.extend(outcome.errors);
             report.books.push((folder_of(number), outcome.book));
         }
-        // Fails on a mount that is dead, or that has lost something.
+        // The sync fails if the mount is dead or has lost changes.
         if self.folder.sync_all().is_ok() {
             report.books.iter_mut().for_each(|(_, book)| book.synced());
         }
@@ -157,7 +157,7 @@ impl Ledger {
 }
 
 impl Drop for Ledger {
-    /// The threads end by themselves after the call under way.
+    /// The threads exit after their current call.
     fn drop(&mut self) {
         self.shared.stop.store(true, Ordering::Relaxed);
     }
@@ -168,12 +168,12 @@ fn folder_of(writer: usize) -> String {
 }
 
 impl LedgerReport {
-    /// Where it was written.
+    /// The directory in which the writers worked.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// The time that so many of a thousand calls did not exceed: 1000 for the longest stall.
+    /// The call duration at this quantile, in thousandths. 1000 gives the longest stall.
     pub fn within(&self, thousandths: usize) -> Duration {
         let last = self.calls.len().saturating_sub(1);
         self.calls.get(last * thousandths.min(1000) / 1000).copied().unwrap_or_default()
@@ -189,8 +189,8 @@ impl LedgerReport {
         }
     }
 
-    /// Reads everything back below `dir`, which shows the same files as the folder they were written in, on
-    /// another mount perhaps. The kernel's pages are not believed. How many steps that nobody was promised are lost.
+    /// Reads everything back below `dir`, bypassing the kernel's page cache. `dir` must show the writers' directory,
+    /// possibly on another mount. Returns the number of lost steps that were not yet guaranteed to be durable.
     pub fn check(&self, dir: &Path, verdict: &mut Verdict) -> usize {
         let mut lost = 0;
         for (folder, book) in &self.books {
@@ -214,7 +214,7 @@ impl LedgerReport {
     }
 }
 
-/// Names in the writer's folders that it has not made.
+/// The names in the writer's folders that the writer did not create.
 fn strangers(book: &Book, folder: &Path) -> Vec<PathBuf> {
     let folders = book.present().filter(|(_, state)| **state == State::Folder).map(|(name, _)| name);
     let folders = std::iter::once(Path::new("")).chain(folders);
@@ -225,8 +225,8 @@ fn strangers(book: &Book, folder: &Path) -> Vec<PathBuf> {
     entries.filter(|name| !book.knows(name)).collect()
 }
 
-/// What is under a name, read from the cluster and not from the kernel's pages. If the whole cannot be read, at
-/// least the first `least` bytes are tried.
+/// Reads the state of a name from the cluster, bypassing the kernel's page cache. If the whole file cannot be read, it
+/// tries the first `least` bytes.
 fn found(path: &Path, least: usize) -> State {
     let read = || -> io::Result<State> {
         match fs::symlink_metadata(path) {
@@ -244,7 +244,7 @@ fn found(path: &Path, least: usize) -> State {
     read().or_else(|_| read_front(path, least)).unwrap_or_else(|error| State::Unreadable(error.to_string()))
 }
 
-/// Exactly so many bytes: the kernel would ask for whole pages.
+/// Reads exactly `least` bytes. Through its cache, the kernel would request whole pages.
 fn read_front(path: &Path, least: usize) -> io::Result<State> {
     let direct = OFlags::DIRECT.bits().cast_signed();
     let file = OpenOptions::new().read(true).custom_flags(direct).open(path)?;
@@ -253,19 +253,20 @@ fn read_front(path: &Path, least: usize) -> io::Result<State> {
     Ok(State::Torn(front))
 }
 
-/// Most files a writer keeps; beyond it the oldest is removed, so that unlink is part of the mix.
+/// The most files that a writer keeps. Beyond this number it removes a random one, so that the workload includes
+/// unlinks.
 const FILES_KEPT: usize = 100;
 
-/// Bytes of an append at most: small files share a chunk, and several of them one frame.
+/// The largest append. Small files share a chunk, and several of them can share one frame.
 const APPEND_MAX: u64 = 60_000;
 
-/// A file that has become longer is not appended to any more.
+/// A writer does not append to a file that is longer than this.
 const FILE_MAX: usize = 400_000;
 
-/// So many steps may end with an error before a writer gives up.
+/// A writer gives up after this many failed steps.
 const ERRORS_MAX: usize = 10_000;
 
-/// Between a call that failed and the next one.
+/// The pause after a failed call.
 const ERROR_PAUSE: Duration = Duration::from_millis(20);
 
 struct Writer {
@@ -274,7 +275,7 @@ struct Writer {
     outcome: Outcome,
 }
 
-/// Why a writer does not go on.
+/// Signals that a writer must stop.
 struct Ended;
 
 impl Writer {
@@ -292,7 +293,8 @@ impl Writer {
         self.outcome
     }
 
-    /// A new file in a new or an old place, an append to an old one, and room for the next.
+    /// Creates a file in a new or an existing folder, appends to an older file, and removes files to stay within the
+    /// limit.
     fn round(&mut self, number: u64, shared: &Shared) -> Result<(), Ended> {
         let mut place = PathBuf::new();
         if self.dice.one_in(8) {
@@ -307,7 +309,7 @@ impl Writer {
             whole = whole && self.append(&new, shared)?;
         }
         if whole {
-            // Now and then on top of another file.
+            // Sometimes the rename replaces another file.
             let target = if self.dice.one_in(4) { self.any_file() } else { None }.filter(|target| *target != new);
             self.step(Step::Rename(new, target.unwrap_or(name)), shared)?;
         }
@@ -343,7 +345,7 @@ impl Writer {
         files.map(|(name, _)| name.to_owned()).collect()
     }
 
-    /// One that may become longer.
+    /// A random file that may still grow.
     fn any_file(&mut self) -> Option<PathBuf> {
         let short = |state: &State| matches!(state, State::File(bytes) if bytes.len() < FILE_MAX);
         let names = self.outcome.book.present().filter(|(_, state)| short(state));
@@ -351,14 +353,14 @@ impl Writer {
         (!names.is_empty()).then(|| self.dice.pick(&names).clone())
     }
 
-    /// Nothing that is or may be in it.
+    /// Whether the folder is certain to be empty.
     fn is_empty(&self, folder: &Path) -> bool {
         let book = &self.outcome.book;
         let mut inside = book.present().map(|(name, _)| name).filter(|name| name.parent() == Some(folder));
         inside.next().is_none() && !book.doubts_below(folder)
     }
 
-    /// Whether it was acknowledged.
+    /// Runs a step, and returns whether it was acknowledged.
     fn step(&mut self, step: Step, shared: &Shared) -> Result<bool, Ended> {
         let outcome = &mut self.outcome;
         outcome.book.begin(step.clone());
@@ -407,7 +409,7 @@ fn carry_out(
     }
 }
 
-/// Both ways to write at the end: where this program knows it to be, and where the file system does.
+/// Uses both ways to append: a write at the offset that this program tracks, and a write in append mode.
 fn append(path: &Path, end: u64, bytes: &[u8], calls: &mut Vec<Duration>) -> Result<(), Failed> {
     let by_flag = bytes.len().is_multiple_of(2);
     let mut options = OpenOptions::new();

@@ -1,5 +1,5 @@
-//! The test bed: a real local cluster of separate processes, faults to give it, work to do on it, and
-//! checks of what it promised. It knows the product only through the `dfs` program and the mount.
+//! The test bed: a real local cluster of separate processes, with fault injection, workloads and checks of its
+//! guarantees. It uses the product only through the `dfs` program and the mount.
 
 pub mod acl;
 mod audit;

@@ -17,28 +17,28 @@ use crate::ledger::Names;
 use crate::ports::PortBlock;
 use crate::worker::{parent_of_running, worker_of};
 
-/// `dfs down` kills what has not stopped after 20 s.
+/// `dfs down` kills the processes that have not stopped after 20 s.
 const STOP_DEADLINE: Duration = Duration::from_secs(60);
 
-/// A mount waits for the operation deadline while the cluster is away.
+/// A mount waits for the operation deadline while the cluster is unavailable.
 const MOUNT_DEADLINE: Duration = Duration::from_secs(60);
 
-/// For nodes that were started anew to agree again.
+/// How long restarted nodes may take to become healthy again.
 const HEALTH_DEADLINE: Duration = Duration::from_secs(120);
 
-/// The mount option by which names are committed before a call returns.
+/// The mount option that commits namespace changes before a call returns.
 pub const DIRSYNC: &str = "dirsync";
 
-/// What `dfs up` is asked for.
+/// The options for `dfs up`.
 #[derive(Clone, Debug)]
 pub struct Layout {
     pub namenodes: usize,
     pub datanodes: usize,
     pub replication: usize,
-    /// Mount points, made if absent.
+    /// The mount points. Missing ones are created.
     pub mounts: Vec<PathBuf>,
-    /// Of the mounts, as `dfs mount -o` takes them. `dirsync` unless it is said: then whatever a call has done is there
-    /// after any death, which is easier to check.
+    /// The options for `dfs mount -o`. The default is `dirsync`, with which the effect of a completed call survives any
+    /// crash, and is therefore easier to check.
     pub mount_options: Vec<String>,
     /// Further arguments of `dfs up`.
     pub extra: Vec<String>,
@@ -57,7 +57,7 @@ impl Default for Layout {
     }
 }
 
-/// A running local cluster. Dropped, it is stopped.
+/// A running local cluster. Dropping it stops the cluster.
 pub struct Cluster {
     program: PathBuf,
     dir: PathBuf,
@@ -67,7 +67,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts one in `dir` with the program at `program`; its messages go to our stderr.
+    /// Starts a cluster in `dir` with the program at `program`, whose messages go to this process's stderr.
     pub fn up(program: &Path, dir: &Path, layout: Layout) -> Result<Cluster> {
         let has_addresses = dir.join("cluster.toml").exists()
             || layout.extra.iter().any(|arg| arg == "--netns" || arg == "--base-port");
@@ -75,7 +75,7 @@ impl Cluster {
         Cluster::up_on(ports, program, dir, layout)
     }
 
-    /// As `up`, on the ports that `dfs up` chooses for a user. Another cluster can take them while a node is stopped.
+    /// Like `up`, on the ports that `dfs up` chooses for a user. Another cluster can take them while a node is stopped.
     pub fn up_on_usual_ports(program: &Path, dir: &Path, layout: Layout) -> Result<Cluster> {
         Cluster::up_on(None, program, dir, layout)
     }
@@ -90,12 +90,12 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// `dfs up` on the same folder: starts whatever does not run.
+    /// Runs `dfs up` on the same folder, which starts every stopped process.
     pub fn start_all(&self) -> Result<()> {
         self.start_all_with(&self.program)
     }
 
-    /// As `start_all`, with another program: what does not run is started with that one, the rest runs on.
+    /// Like `start_all`, but starts the stopped processes with another program. Running processes are not affected.
     pub fn start_all_with(&self, program: &Path) -> Result<()> {
         let mut command = self.up_command(program);
         let status = command.stdin(Stdio::null()).stdout(Stdio::from(std::io::stderr())).status()?;
@@ -103,7 +103,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// As `start_all`, where it may not succeed: `dfs up` is killed when the deadline passes.
+    /// Like `start_all`, for a start that may not succeed. It kills `dfs up` when the deadline passes.
     pub fn start_all_within(&self, deadline: Duration) -> Result<Output> {
         output_within(&mut self.up_command(&self.program), deadline).context("dfs up")
     }
@@ -143,7 +143,7 @@ impl Cluster {
         &self.layout.mounts[index]
     }
 
-    /// What its mounts promise about names.
+    /// The durability guarantee of its mounts for namespace changes.
     pub fn names(&self) -> Names {
         match self.layout.mount_options.iter().any(|option| option == DIRSYNC) {
             true => Names::Committed,
@@ -162,7 +162,7 @@ impl Cluster {
         command
     }
 
-    /// Runs a `dfs` command to its end and returns what it printed; an exit code other than 0 is an error.
+    /// Runs a `dfs` command and returns its output. A nonzero exit code is an error.
     pub fn run<const N: usize>(&self, args: [&str; N]) -> Result<String> {
         let output = self.output(args)?;
         if !output.status.success() {
@@ -176,7 +176,7 @@ impl Cluster {
         self.dfs(args).output().with_context(|| format!("dfs {}", args.join(" ")))
     }
 
-    /// As `output`, for a command that may have nobody to answer it: see the function of that name.
+    /// Like `output`, for a command that may never get a reply. See the free function `output_within`.
     pub fn output_within<const N: usize>(&self, args: [&str; N], deadline: Duration) -> Result<Output> {
         output_within(&mut self.dfs(args), deadline).with_context(|| format!("dfs {}", args.join(" ")))
     }
@@ -188,7 +188,7 @@ impl Cluster {
             .with_context(|| format!("status: {}: {}", output.status, String::from_utf8_lossy(&output.stderr)))
     }
 
-    /// The name of the namenode that leads (`nn1`, ...), waited for until `deadline` passes.
+    /// The name of the leader (`nn1`, ...). Waits for a leader until `deadline` passes.
     pub fn leader(&self, deadline: Duration) -> Result<String> {
         let end = Instant::now() + deadline;
         loop {
@@ -223,7 +223,7 @@ impl Cluster {
             let caught_up = status.as_ref().is_ok_and(|status| {
                 let nodes = status["namenodes"].as_array().cloned().unwrap_or_default();
                 let newest = nodes.iter().filter_map(|node| node["last_log_index"].as_u64()).max().unwrap_or(0);
-                // Work goes on meanwhile: what is under way may differ.
+                // The workload keeps running, so allow a lag for the entries in flight.
                 let close = |node: &Value| node["matched_index"].as_u64().is_some_and(|index| index + 50 >= newest);
                 nodes.len() == self.namenodes().len()
                     && !status["leader"].is_null()
@@ -244,7 +244,7 @@ impl Cluster {
         Ok(self.addresses()?.iter().map(SocketAddr::port).collect())
     }
 
-    /// Where every node listens, by its config file; a namenode does so twice.
+    /// The addresses on which the nodes listen, from their config files. A namenode has two.
     pub fn addresses(&self) -> Result<Vec<SocketAddr>> {
         let mut addresses = Vec::new();
         for (name, file) in [(self.namenodes(), "namenode.toml"), (self.datanodes(), "datanode.toml")] {
@@ -261,7 +261,7 @@ impl Cluster {
         Ok(addresses)
     }
 
-    /// Bytes of memory that a node or mount occupies.
+    /// The resident memory of a node or mount, in bytes.
     pub fn resident_bytes(&self, name: &str) -> Result<u64> {
         let path = format!("/proc/{}/status", self.worker_pid(name)?.as_raw_nonzero());
         let text = std::fs::read_to_string(&path).with_context(|| format!("{name}: {path}"))?;
@@ -287,7 +287,7 @@ impl Cluster {
         self.pid(name).is_ok_and(is_alive)
     }
 
-    /// Whether its process runs no more. A tracer may still hold threads of it, and with them its files.
+    /// Whether the process has died. A tracer may still hold some of its threads, and with them its files.
     pub fn has_died(&self, name: &str) -> bool {
         self.pid(name).ok().and_then(parent_of_running).is_none()
     }
@@ -303,12 +303,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// SIGKILL, and waits until the process is gone. One that has ended already is as good.
+    /// Sends SIGKILL, and waits until the process is gone. It also succeeds if the process has already exited.
     pub fn kill(&self, name: &str) -> Result<()> {
         self.kill_all(&[name.to_owned()])
     }
 
-    /// As `kill`, with no wait between the signals.
+    /// Like `kill`, with no wait between the signals.
     pub(crate) fn kill_all(&self, names: &[String]) -> Result<()> {
         let running = names.iter().filter(|name| self.is_running(name));
         let pids: Vec<Pid> = running.flat_map(|name| [self.pid(name), self.worker_pid(name)]).flatten().collect();
@@ -324,7 +324,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// SIGTERM, and waits until the process has ended, as it does in order. A mount goes with its process.
+    /// Sends SIGTERM, and waits until the process has shut down cleanly. A mount is unmounted when its process stops.
     pub fn stop(&self, name: &str) -> Result<()> {
         self.signal(name, Signal::TERM)?;
         let end = Instant::now() + STOP_DEADLINE;
@@ -335,24 +335,24 @@ impl Cluster {
         Ok(())
     }
 
-    /// Starts the datanodes anew with these lines in front of their configuration.
+    /// Restarts the datanodes with these lines at the start of their configuration.
     pub fn configure_datanodes(&self, lines: &str) -> Result<()> {
         self.configure(&self.datanodes(), "datanode.toml", |_, text| format!("{lines}{text}"))
     }
 
-    /// Starts the namenodes anew with these tables behind their configuration.
+    /// Restarts the namenodes with these tables at the end of their configuration.
     pub fn configure_namenodes(&self, tables: &str) -> Result<()> {
         self.configure(&self.namenodes(), "namenode.toml", |_, text| format!("{text}\n{tables}"))
     }
 
-    /// Starts the datanodes anew, the first in the first of these racks and so on.
+    /// Restarts the datanodes, each in the rack at its position in `racks`.
     pub fn put_in_racks(&self, racks: &[&str]) -> Result<()> {
         let nodes = self.datanodes();
         let rack = |node: &str| nodes.iter().position(|other| other == node).map_or("", |at| racks[at]);
         self.configure(&nodes, "datanode.toml", |node, text| format!("rack = \"{}\"\n{text}", rack(node)))
     }
 
-    /// Starts `nodes` anew with what `change` makes of the name and the configuration of each.
+    /// Restarts `nodes`, each with the configuration that `change` returns for its name and its current configuration.
     fn configure(&self, nodes: &[String], file: &str, change: impl Fn(&str, &str) -> String) -> Result<()> {
         for node in nodes {
             let path = self.dir.join(node).join(file);
@@ -369,8 +369,8 @@ impl Cluster {
         std::fs::read_link(&link).with_context(|| format!("{name}: {link}"))
     }
 
-    /// Starts a node or mount again exactly as before, by its `NAME.start`. A mount is there when this returns: what is
-    /// written to its folder before that goes to the disk below.
+    /// Restarts a node or mount exactly as before, with its `NAME.start` script. For a mount, it waits until the file
+    /// system is mounted, because earlier writes to its folder would go to the underlying disk.
     pub fn start(&self, name: &str) -> Result<()> {
         let script = self.dir.join(format!("{name}.start"));
         self.launcher.run(&[script.to_str().context("the cluster's folder is not text")?])?;
@@ -378,7 +378,7 @@ impl Cluster {
         let Some(mount) = number.and_then(|number| self.mounts().get(number.checked_sub(1)?)) else { return Ok(()) };
         let below = std::fs::metadata(mount.parent().context("a mount is in a folder")?)?.dev();
         poll_until(MOUNT_DEADLINE, &format!("{} is mounted", mount.display()), || {
-            // A dead mount cannot be listed. Its attributes may still be known.
+            // A dead mount cannot be listed, although the kernel may still have cached its attributes.
             Ok(std::fs::metadata(mount).is_ok_and(|top| top.dev() != below) && std::fs::read_dir(mount).is_ok())
         })
     }
@@ -395,7 +395,7 @@ impl Cluster {
         self.start(name)
     }
 
-    /// Those that the cluster file names: their number and their names change with the group.
+    /// The namenodes that the cluster file lists. Their number and names change with the group's membership.
     pub fn namenodes(&self) -> Vec<String> {
         let text = std::fs::read_to_string(self.config()).unwrap_or_default();
         match names_in(&text, "namenodes") {
@@ -404,7 +404,7 @@ impl Cluster {
         }
     }
 
-    /// As `namenodes`.
+    /// The datanodes that the cluster file lists.
     pub fn datanodes(&self) -> Vec<String> {
         let text = std::fs::read_to_string(self.config()).unwrap_or_default();
         match names_in(&text, "datanodes") {
@@ -418,12 +418,12 @@ impl Cluster {
         [self.namenodes(), self.datanodes()].concat()
     }
 
-    /// How long a node's log is, to read later what has come since.
+    /// The current length of a node's log, to pass to `log_since` later.
     pub fn log_len(&self, name: &str) -> usize {
         std::fs::metadata(self.log(name)).map_or(0, |metadata| metadata.len() as usize)
     }
 
-    /// What a node has logged since its log was so long.
+    /// What a node has logged after the first `len` bytes.
     pub fn log_since(&self, name: &str, len: usize) -> String {
         let bytes = std::fs::read(self.log(name)).unwrap_or_default();
         String::from_utf8_lossy(&bytes[len.min(bytes.len())..]).into_owned()
@@ -462,14 +462,14 @@ impl Drop for Cluster {
     }
 }
 
-/// Runs a command, and kills it when the deadline passes, so that it has no exit code. What it prints has to fit into a
-/// pipe.
+/// Runs a command, and kills it when the deadline passes, in which case it has no exit code. Its output must fit into a
+/// pipe's buffer.
 pub fn output_within(command: &mut Command, deadline: Duration) -> Result<Output> {
     let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let end = Instant::now() + deadline;
     while child.try_wait()?.is_none() {
         if Instant::now() >= end {
-            // It may end between the two.
+            // The process may exit between the check and the signal.
             let _ = child.kill();
             break;
         }
@@ -489,11 +489,11 @@ pub(crate) fn names_in(text: &str, kind: &str) -> Vec<String> {
     tables.filter_map(name).collect()
 }
 
-/// Whether any thread of the process is left: the first one may be a zombie already while others still hold its files.
+/// Whether any thread of the process is left. The main thread may be a zombie while other threads still hold its files.
 pub fn is_alive(pid: Pid) -> bool {
     let Ok(process) = pidfd_open(pid, PidfdFlags::empty()) else { return false };
     let at_once = Timespec { tv_sec: 0, tv_nsec: 0 };
-    // Readable when all of it has ended, though nobody may have noticed yet.
+    // The descriptor becomes readable when all threads have ended, even if the process has not been reaped.
     poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&at_once)) == Ok(0)
 }
 

@@ -1,4 +1,5 @@
-//! `mount -t dfs` and `umount`: the links in `/sbin` by which they find the program, for as long as a test needs them.
+//! Installs the links in `/sbin` through which `mount -t dfs` and `umount` find the program, for the duration of a
+//! test.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -7,19 +8,20 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-/// mount(8) looks for the first when it is asked for the type `dfs`, and for the second when it remounts, because that
-/// is the type in the mount table, by which umount(8) finds the third.
+/// mount(8) uses the first link for the type `dfs`. It uses the second for a remount, because the mount table shows the
+/// type `fuse.dfs`. umount(8) finds the third by that same type.
 const LINKS: [&str; 3] = ["/sbin/mount.dfs", "/sbin/mount.fuse.dfs", "/sbin/umount.fuse.dfs"];
 
-/// Links that were made here and are removed with this. The links of an installed package are left alone. There is one
-/// at a time on a machine; meanwhile `umount` finds the program everywhere, unless it is called with `-i`.
+/// The links that a test has created, which are removed when this is dropped. The links of an installed package are
+/// left alone. Only one instance exists on a machine at a time. While it exists, every `umount` on the machine finds
+/// the program, unless it is called with `-i`.
 pub struct MountHelper {
     made: Vec<PathBuf>,
     _turn: File,
 }
 
 impl MountHelper {
-    /// Waits for its turn, and makes the links that are not there, or that lead nowhere. Needs root.
+    /// Waits until no other instance exists, and creates the links that are missing or dangling. Needs root.
     pub fn install(program: &Path) -> Result<MountHelper> {
         let program = program.canonicalize().with_context(|| program.display().to_string())?;
         let turn = File::open("/sbin")?;

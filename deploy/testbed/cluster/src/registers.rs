@@ -1,11 +1,11 @@
-//! Registers that clients on several mounts write and read at the same time, and the question afterwards whether
-//! anybody went back in time.
+//! Clients on several mounts read and write registers concurrently. A check afterwards verifies that the history is
+//! linearizable.
 //!
-//! Two kinds of register, after two promises of the mount. A *name* is a symbolic link that is replaced by a rename: a
-//! namespace operation that has returned is seen by every other mount at its next look-up, so everybody writes and
-//! every mount reads. *Bytes* are the content of a file: one mount writes, syncs and closes, and
-//! the others open and read. (On the writing mount a write shows before it is acknowledged, which is promised as well
-//! and is no register.)
+//! There are two kinds of register, for two guarantees of the mount. A *name* register is a symbolic link that a rename
+//! replaces. Once a namespace operation has returned, every other mount sees it at its next lookup, so all mounts write
+//! and read these. A *bytes* register is the content of a file: one mount writes, syncs and closes it, and the others
+//! open and read it. The writing mount is guaranteed to see a write before it is acknowledged, so the file does not
+//! behave as a register there.
 
 pub mod history;
 
@@ -24,12 +24,12 @@ use crate::dice::Dice;
 use crate::verdict::{Invariant, Verdict};
 use history::{Action, INITIAL, Operation};
 
-/// Few, so that operations on one of them meet.
+/// The number is small, so that operations on one register overlap.
 const NAMES: usize = 3;
 const FILES_FOR_EACH_MOUNT: usize = 2;
 const CLIENTS_FOR_EACH_MOUNT: usize = 4;
 
-/// Between a call that failed and the next one.
+/// The pause after a failed call.
 const ERROR_PAUSE: Duration = Duration::from_millis(20);
 
 pub struct Registers {
@@ -38,7 +38,7 @@ pub struct Registers {
     clients: Vec<JoinHandle<Log>>,
 }
 
-/// What one client did and saw: the register, the operation.
+/// One client's operations, each with its register.
 #[derive(Default)]
 struct Log {
     operations: Vec<(Register, Operation)>,
@@ -51,26 +51,27 @@ struct Log {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Register {
     Name(usize),
-    /// Number, and the mount that writes it.
+    /// The register's number, and the mount that writes it.
     Bytes(usize, usize),
 }
 
-/// All that the clients did.
+/// The operations of all clients.
 #[derive(Default)]
 pub struct RegistersReport {
     operations: Vec<(Register, Operation)>,
     /// Calls that failed.
     pub errors: Vec<String>,
-    /// Reads of a name that ended with ESTALE: the link had been replaced between the kernel's look-up and its read,
-    /// and again when it tried once more. They say nothing about the value, and are counted apart from errors:
+    /// The number of reads of a name that failed with ESTALE, because the link was replaced between the kernel's lookup
+    /// and its read, and again during the retry. They reveal no value, and are counted separately from errors:
     /// SEMANTICS.md allows this for a call that is delayed for more than a second.
     pub outrun: u64,
-    /// How long each acknowledged write took, the longest last.
+    /// The duration of each acknowledged write, in ascending order.
     pub writes: Vec<Duration>,
 }
 
 impl Registers {
-    /// Starts clients on all `mounts`, which show the same cluster. The registers lie in the folder `folder` there.
+    /// Starts clients on all `mounts`, which must belong to the same cluster. The registers are in `folder` on those
+    /// mounts.
     pub fn start(mounts: &[PathBuf], folder: &str, seed: u64) -> Result<Registers> {
         let first = mounts.first().context("one mount at least")?.join(folder);
         fs::create_dir_all(&first)?;
@@ -89,9 +90,10 @@ impl Registers {
                     dir: path.join(folder),
                     mount,
                     mounts: mounts.len(),
-                    // The first of a mount is the one that writes its files: one write of a file at a time.
+                    // Only the first client of a mount writes its files, so that each file has one write at a time.
                     writes_files: number == 0,
-                    // Who writes soon waits in a write for a leader that cannot do it. Reads must not be old even so.
+                    // Writers soon block on a leader that cannot commit. This client checks that reads are not stale
+                    // even then.
                     only_reads: number == CLIENTS_FOR_EACH_MOUNT - 1,
                     epoch,
                     values: values.clone(),
@@ -116,7 +118,7 @@ impl Registers {
         self.done.load(Ordering::Relaxed)
     }
 
-    /// Waits until so many more operations have ended.
+    /// Waits until `operations` more operations have finished.
     pub fn go_on(&self, operations: u64, deadline: Duration) -> Result<()> {
         let goal = self.done() + operations;
         crate::fault::poll_until(deadline, "register operations go on", || Ok(self.done() >= goal))
@@ -138,13 +140,13 @@ impl Registers {
 }
 
 impl Drop for Registers {
-    /// The threads end by themselves after the call under way.
+    /// The threads exit after their current call.
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
     }
 }
 
-/// Whether what was done to each register can be put in order.
+/// Checks that the history of each register is linearizable.
 pub fn judge<R: Copy + Ord + std::fmt::Debug>(operations: &[(R, Operation)], verdict: &mut Verdict) {
     let mut registers: Vec<R> = operations.iter().map(|(register, _)| *register).collect();
     registers.sort_unstable();
@@ -191,7 +193,7 @@ struct Client {
     writes_files: bool,
     only_reads: bool,
     epoch: Instant,
-    /// The next value that nobody has written yet.
+    /// The next unused value.
     values: Arc<AtomicU64>,
     dice: Dice,
     log: Log,
@@ -259,19 +261,20 @@ impl Client {
     }
 
     fn now(&self) -> history::Nanos {
-        // 500 years fit.
+        // The type holds 500 years of nanoseconds.
         self.epoch.elapsed().as_nanos() as history::Nanos
     }
 }
 
-/// The length of the text of a value, so that a write replaces all of the one before.
+/// Every value has this many digits, so that a write replaces the whole previous value.
 const DIGITS: usize = 20;
 
 fn store(path: &Path, value: u64) -> io::Result<()> {
     let file = OpenOptions::new().create(true).truncate(false).write(true).open(path)?;
     file.write_all_at(format!("{value:0DIGITS$}").as_bytes(), 0)?;
     file.sync_all()
-    // Closed here, before it counts as written: a descriptor that is dropped tells of no error, and all is synced.
+    // The file is closed here, before the write counts as complete. Dropping it reports no error, but the data is
+    // already synced.
 }
 
 fn load(path: &Path) -> io::Result<u64> {

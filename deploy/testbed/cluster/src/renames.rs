@@ -1,5 +1,5 @@
-//! Files and folders that clients on several mounts move about at the same time. Afterwards each must be in exactly
-//! one place of one tree.
+//! Clients on several mounts move files and folders concurrently. Afterwards, each entry must be in exactly one place
+//! in a single tree.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,11 +20,11 @@ const FILES: usize = 40;
 const FOLDERS: usize = 8;
 const CLIENTS_FOR_EACH_MOUNT: usize = 2;
 
-/// Deeper than any order of the folders.
+/// Deeper than any possible nesting of the folders.
 const DEPTH_MAX: usize = FOLDERS + 1;
 
-/// What moving something may answer when others move things as well: it has gone, it would be moved into itself, its
-/// new place has gone or is another's, or the kernel must look it up again first.
+/// The errors that concurrent moves can cause: the source is gone, a folder would move into itself, the target is gone
+/// or taken, or the kernel must repeat a lookup.
 const EXPECTED: [Errno; 6] = [Errno::NOENT, Errno::INVAL, Errno::NOTEMPTY, Errno::EXIST, Errno::STALE, Errno::NOTDIR];
 
 pub struct Renames {
@@ -38,7 +38,7 @@ pub struct RenamesReport {
     root: String,
     /// Moves that succeeded.
     pub moves: u64,
-    /// Calls that failed for a reason that moving does not explain.
+    /// Calls that failed for a reason that concurrent moves do not explain.
     pub errors: Vec<String>,
 }
 
@@ -77,7 +77,7 @@ impl Renames {
 }
 
 impl Drop for Renames {
-    /// The threads end by themselves after the call under way.
+    /// The threads exit after their current call.
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
     }
@@ -109,7 +109,7 @@ fn file(number: usize) -> String {
     format!("file{number}")
 }
 
-/// Where each name was found. Fails on a file with other content, a wrong link count, a folder that is below itself.
+/// Records where each name occurs. Fails on a file with wrong content, a wrong link count, or a cycle of folders.
 fn walk(at: &Path, depth: usize, seen: &mut BTreeMap<String, Vec<PathBuf>>) -> Result<()> {
     anyhow::ensure!(depth <= DEPTH_MAX, "{} is below itself", at.display());
     let mut folders = 0;
@@ -133,11 +133,11 @@ fn walk(at: &Path, depth: usize, seen: &mut BTreeMap<String, Vec<PathBuf>>) -> R
     Ok(())
 }
 
-/// The errors that moving does not explain.
+/// Moves entries until `stop` is set. Returns the errors that concurrent moves do not explain.
 fn move_about(root: &Path, mut dice: Dice, stop: &AtomicBool, done: &AtomicU64) -> Vec<String> {
     let mut errors = Vec::new();
     while !stop.load(Ordering::Relaxed) {
-        // What is where is known to nobody: look, then move, while others do the same.
+        // No client knows the current tree. Each lists it and then moves an entry, while the others do the same.
         let folders = folders_below(root, 0);
         let (from, to) = (dice.pick(&folders).clone(), dice.pick(&folders).clone());
         let Ok(entries) = fs::read_dir(&from) else { continue };

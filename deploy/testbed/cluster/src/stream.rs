@@ -37,7 +37,7 @@ pub struct StreamReport {
 }
 
 impl Stream {
-    /// Files of `pieces` MiB below `dir`, of which the last two are kept.
+    /// Starts writing files of `pieces` MiB below `dir`, and keeps the last two.
     pub fn start(dir: &Path, pieces: u64, seed: u64) -> Result<Stream> {
         std::fs::create_dir_all(dir)?;
         let (stop, done) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
@@ -60,7 +60,7 @@ impl Stream {
         Ok(Stream { stop, pieces: done, writer: Some(writer) })
     }
 
-    /// Waits until so many more MiB are written.
+    /// Waits until `pieces` more MiB have been written.
     pub fn go_on(&self, pieces: u64, deadline: Duration) -> Result<()> {
         let goal = self.pieces.load(Ordering::Relaxed) + pieces;
         crate::fault::poll_until(deadline, "the stream goes on", || {
@@ -69,7 +69,7 @@ impl Stream {
         })
     }
 
-    /// Ends it. The file under way is closed, synced and as long as it got.
+    /// Stops the writer. The current file is synced and closed at the length that it has reached.
     pub fn finish(mut self) -> Result<StreamReport> {
         self.stop.store(true, Ordering::Relaxed);
         let writer = self.writer.take().context("it runs")?;
@@ -78,7 +78,7 @@ impl Stream {
 }
 
 impl Drop for Stream {
-    /// The thread ends by itself after the call under way.
+    /// The thread exits after its current call.
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
     }
@@ -111,12 +111,12 @@ impl StreamReport {
         Ok(())
     }
 
-    /// MiB of what is kept.
+    /// The total size of the kept files, in MiB.
     pub fn kept_mib(&self) -> u64 {
         self.files.iter().map(|(_, pieces)| pieces).sum()
     }
 
-    /// Reads what was synced back below `dir`, which shows the same folder.
+    /// Reads the synced files back below `dir`, which must show the same folder.
     pub fn check(&self, dir: &Path, verdict: &mut Verdict) {
         for (number, (name, pieces)) in self.numbered() {
             let outcome = compare(&dir.join(name), self.seed, number, pieces);

@@ -1,4 +1,4 @@
-//! Trees of files: copied as a user would, and compared byte for byte by digest.
+//! Copies trees of files as a user would, and compares their contents by digest.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail};
 
 pub type Digest = blake3::Hash;
 
-/// A copy's unit: what `cp` uses on large files.
+/// The buffer size that `cp` uses for large files.
 const COPY_BUFFER: usize = 1 << 20;
 
 /// The regular files below a folder, with their digests.

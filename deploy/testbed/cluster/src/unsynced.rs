@@ -1,4 +1,5 @@
-//! Files that are written and closed and never synced: a power cut may take the last ones, but leaves the others whole.
+//! Files that are written and closed but never synced. A power cut may lose the last ones, but must leave the others
+//! intact.
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -15,20 +16,20 @@ use crate::dice::Dice;
 use crate::ledger::Names;
 use crate::verdict::{Invariant, Verdict};
 
-/// Files of up to so many bytes: several share a chunk, and most have several frames.
+/// The largest file. Several files share a chunk, and most have several frames.
 const FILE_MAX: u64 = 300_000;
 
-/// The oldest is removed when there are more.
+/// The writer removes the oldest file when it has more than this many.
 const FILES_KEPT: u64 = 60;
 
-/// The writer syncs the directory after so many files. Otherwise the names of all that it keeps could still be in the mount's
-/// queue at a power cut, and there would be nothing to check.
+/// The writer syncs the directory after this many files. Otherwise the names of all its files could still be in the
+/// mount's queue at a power cut, and there would be nothing to check.
 const NAMES_SYNCED_EVERY: u64 = 20;
 
-/// Bytes read in one call afterwards: what the kernel reads at least.
+/// The size of one read during the check, which is the smallest amount that the kernel reads.
 const PIECE: usize = 4096;
 
-/// A writer of such files, one after the other, until it meets an error.
+/// Writes such files one after the other, until it gets an error.
 pub struct Unsynced {
     stop: Arc<AtomicBool>,
     writer: Option<JoinHandle<UnsyncedReport>>,
@@ -40,14 +41,14 @@ pub struct UnsyncedReport {
     dir: PathBuf,
     seed: u64,
     names: Names,
-    /// The first one that was not removed, and the first one that may not be complete.
+    /// The first file that was not removed, and the first file that may be incomplete.
     kept_from: u64,
     closed_to: u64,
-    /// The first one that was not begun.
+    /// The first file that was not started.
     next: u64,
 }
 
-/// What became of it.
+/// What the check found.
 #[derive(Clone, Copy, Default, Debug)]
 pub struct UnsyncedFound {
     /// Bytes of files that were closed.
@@ -59,7 +60,7 @@ pub struct UnsyncedFound {
 }
 
 impl Unsynced {
-    /// Below `dir`, with bytes that come from `seed`.
+    /// Starts the writer below `dir`. `seed` determines the data.
     pub fn start(dir: &Path, seed: u64, names: Names) -> Result<Unsynced> {
         fs::create_dir_all(dir)?;
         // The directory must survive even if all names in it are lost.
@@ -74,7 +75,7 @@ impl Unsynced {
         Ok(Unsynced { stop, writer: Some(writer) })
     }
 
-    /// Ends the writer; what it had closed before counts.
+    /// Stops the writer. The files that it had already closed still count.
     pub fn abandon(mut self) -> Result<UnsyncedReport> {
         self.stop.store(true, Ordering::Relaxed);
         let writer = self.writer.take().ok_or_else(|| anyhow!("the writer has ended before"))?;
@@ -83,21 +84,21 @@ impl Unsynced {
 }
 
 impl Drop for Unsynced {
-    /// The thread ends by itself after the call under way.
+    /// The thread exits after its current call.
     fn drop(&mut self) {
         self.stop.store(true, Ordering::Relaxed);
     }
 }
 
 impl UnsyncedReport {
-    /// Where it was written.
+    /// The directory in which the writer worked.
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
     fn write_next(&mut self) -> std::io::Result<()> {
         if self.next - self.kept_from >= FILES_KEPT {
-            // Before it is tried: it may be gone although the answer says otherwise.
+            // Count the removal first, because it may take effect even if the call fails.
             self.kept_from += 1;
             fs::remove_file(self.dir.join((self.kept_from - 1).to_string()))?;
         }
@@ -105,13 +106,13 @@ impl UnsyncedReport {
             File::open(&self.dir)?.sync_all()?;
         }
         let file = File::create(self.dir.join(self.next.to_string()))?;
-        // An error of close(2) is not seen here. But a mount that still answers has closed the one before.
+        // An error of close(2) is not visible here. But if the mount still responds, it has closed the previous file.
         self.closed_to = self.next;
         self.next += 1;
         file.write_all_at(&content(self.seed, self.next - 1), 0)
     }
 
-    /// Reads everything back below `dir`, which shows the same files on a mount that has not written them.
+    /// Reads everything back below `dir`, which must show the same files on a mount that did not write them.
     pub fn check(&self, dir: &Path, verdict: &mut Verdict) -> UnsyncedFound {
         let mut found = UnsyncedFound::default();
         for number in self.kept_from..self.next {
@@ -141,7 +142,7 @@ impl UnsyncedReport {
     }
 }
 
-/// Of a file that must be there as a `whole`, or of which any front part may be there.
+/// With `whole`, the file must be complete. Otherwise any prefix of it is allowed.
 fn check_file(path: &Path, file: &File, bytes: &[u8], whole: bool, found: &mut UnsyncedFound, verdict: &mut Verdict) {
     let len = match file.metadata() {
         Ok(meta) => meta.len(),
@@ -218,7 +219,7 @@ mod tests {
             fs::write(dir.join(&last), vec![0; len as usize]).unwrap();
         };
         assert!(!checked(zeros).1);
-        // The last one was under way, for all that is known: it may be there in part.
+        // The last file may still have been in progress, so it may be incomplete.
         let next = FILES_KEPT + 4;
         assert!(checked(|dir| fs::write(dir.join(next.to_string()), &content(7, next)[..1]).unwrap()).1);
         assert!(!checked(|dir| fs::write(dir.join(next.to_string()), b"x").unwrap()).1 || content(7, next)[0] == b'x');

@@ -1,11 +1,11 @@
-//! What was checked, and which promise was found broken, with the evidence.
+//! Records the checks of a run, and the violated invariants with their evidence.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use anyhow::{Error, Result};
 
-/// What must hold whatever is done to the machines. The numbers are used in reports.
+/// The invariants that must hold under any fault. Reports use their numbers.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Invariant {
     /// I1
@@ -69,11 +69,11 @@ impl fmt::Display for Invariant {
     }
 }
 
-/// A broken promise.
+/// A violated invariant.
 #[derive(Clone, Debug)]
 pub struct Violation {
     pub invariant: Invariant,
-    /// What was seen, in words that lead to the place.
+    /// A description of the violation that helps to locate it.
     pub evidence: String,
 }
 
@@ -83,7 +83,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// How often each promise was checked, and every time that it was broken.
+/// The number of checks of each invariant, and all violations.
 #[derive(Clone, Default, Debug)]
 pub struct Verdict {
     pub checked: BTreeMap<Invariant, u64>,
@@ -91,7 +91,7 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    /// Notes that so many things were looked at and found in order.
+    /// Records `count` successful checks.
     pub fn fine(&mut self, invariant: Invariant, count: u64) {
         *self.checked.entry(invariant).or_default() += count;
     }
@@ -101,7 +101,7 @@ impl Verdict {
         self.violations.push(Violation { invariant, evidence: evidence.into() });
     }
 
-    /// Notes a check whose failure means that `invariant` is broken. Returns what it returned.
+    /// Records a check whose failure violates `invariant`, and passes its result on.
     pub fn hold<T>(&mut self, invariant: Invariant, outcome: Result<T>) -> Result<T> {
         match &outcome {
             Ok(_) => self.fine(invariant, 1),

@@ -38,10 +38,10 @@ pub struct Options {
     large_mib: u64,
 }
 
-/// Marks a folder as ours to delete.
+/// Marks a folder that the demo has created and may delete.
 const MARKER: &str = ".dfs-demo";
 
-/// The longest that healing may take before the demo calls it broken.
+/// The demo fails if the repair takes longer than this.
 const HEAL_DEADLINE: Duration = Duration::from_secs(180);
 
 pub fn run(options: &Options) -> Result<()> {
@@ -143,7 +143,8 @@ fn play(
     cluster.kill(&victim)?;
     println!("    {victim} is dead (SIGKILL)");
     show.step("heal: three verified replicas of every chunk", || {
-        // Until the silence is noticed all still looks well: wait for that first, or nothing is shown.
+        // The cluster looks healthy until the leader notices the silent node, so wait for that first. Otherwise the
+        // demo would show no repair.
         wait_until_noticed(cluster, &victim)?;
         println!("    failure detected after {:.1} s", killed.elapsed().as_secs_f64());
         let status = cluster.dfs(["watch", "--until-healthy"]).status()?;
@@ -193,7 +194,7 @@ fn copy_with_commands(cluster: &Cluster, mount: &Path, input: &Input) -> Result<
     input.tree.expect_same(&Tree::read(&download)?).context("the download of the mount's copy")
 }
 
-/// Copies the large file; when a fifth is through, kills the leader. Returns the longest pause.
+/// Copies the large file, and kills the leader after a fifth of it. Returns the longest pause.
 fn copy_while_killing(cluster: &Cluster, leader: &str, input: &Input, to: &Path) -> Result<Duration> {
     let (mut done, mut killed) = (0, None);
     let (mut last, mut longest) = (Instant::now(), Duration::ZERO);
@@ -241,7 +242,7 @@ fn wait_until_noticed(cluster: &Cluster, node: &str) -> Result<()> {
     bail!("the namenodes did not notice within a minute that {node} is silent")
 }
 
-/// So that what is read back comes from the datanodes' disks and not from memory. Needs root.
+/// Drops the page cache, so that the data is read back from the datanodes' disks. Needs root.
 fn drop_caches() {
     if std::fs::write("/proc/sys/vm/drop_caches", "3").is_err() {
         println!("    (not root: the kernel's caches stay warm)");
@@ -309,7 +310,7 @@ fn indent(text: &str) -> String {
     text.lines().map(|line| format!("    {line}\n")).collect()
 }
 
-/// Prints each step as it goes and remembers how long it took.
+/// Prints each step as it runs, and records how long it took.
 struct Show {
     lines: Vec<Line>,
     is_unoptimised: bool,

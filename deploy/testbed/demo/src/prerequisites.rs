@@ -1,4 +1,4 @@
-//! What must be on the machine before anything can be built or mounted.
+//! The packages that a machine needs to build and mount dfs.
 
 use std::fs::File;
 use std::io::IsTerminal;
@@ -10,16 +10,17 @@ use anyhow::{Context, Result, ensure};
 
 use crate::run::output;
 
-/// Debian's, which its tests are packaged for; there may be others in the path.
+/// Debian's Python, for which Python's test suite is packaged. The `PATH` may have others.
 pub const PYTHON: &str = "/usr/bin/python3";
 
 const SUDO: &str = "/usr/bin/sudo";
 
-/// Debian packages, and a file or program that shows that each is there.
+/// A Debian package, and the files or programs that show that it is installed.
 type Package = (&'static str, &'static [&'static str]);
 
 const FOR_BUILD: [Package; 3] = [
-    // The very library that bindgen loads: other packages leave a `libclang-cpp` there, which is of no use to it.
+    // Look for the exact library that bindgen loads. Other packages install a `libclang-cpp` there, which bindgen
+    // cannot use.
     (
         "libclang-dev",
         &[
@@ -43,7 +44,7 @@ const FUSE: Package = ("fuse3", &["/usr/bin/fusermount3", "/bin/fusermount3"]);
 
 const ACL: Package = ("acl", &["/usr/bin/setfacl", "/bin/setfacl"]);
 
-/// What `programs` runs on the mount. libacl1-dev is what pjdfstest is linked with.
+/// The programs that `programs` runs on the mount. pjdfstest links to libacl1-dev.
 const FOR_PROGRAMS: [Package; 11] = [
     ACL,
     ("attr", &["/usr/bin/setfattr", "/bin/setfattr"]),
@@ -58,7 +59,7 @@ const FOR_PROGRAMS: [Package; 11] = [
     ("libacl1-dev", &["/usr/include/sys/acl.h"]),
 ];
 
-/// What `bench peers` compares with.
+/// The file systems that `bench peers` compares with.
 const PEERS: [Package; 7] = [
     ("moosefs-master", &["/usr/sbin/mfsmaster"]),
     ("moosefs-chunkserver", &["/usr/sbin/mfschunkserver"]),
@@ -84,7 +85,7 @@ const APPLICATIONS: [Package; 2] =
 /// For the disk images of `dfs up`.
 const XFS: Package = ("xfsprogs", &["/usr/sbin/mkfs.xfs", "/sbin/mkfs.xfs"]);
 
-/// What `torture` makes faults with.
+/// The tools with which `torture` injects faults.
 const FOR_TORTURE: [Package; 5] = [
     XFS,
     ("faketime", &["/usr/bin/faketime"]),
@@ -160,12 +161,12 @@ pub fn install_for_mount_tests() -> Result<()> {
     install_missing(&[ACL, ("python3", &[PYTHON])])
 }
 
-/// As `install`, for the programs that are tried on the mount.
+/// Like `install`, for the programs that run on the mount.
 pub fn install_for_programs() -> Result<()> {
     install_missing(&FOR_PROGRAMS)
 }
 
-/// As `install`, for Python's tests: the package has the version in its name.
+/// Like `install`, for Python's tests. The package's name contains the version.
 pub fn install_python_tests() -> Result<()> {
     let version = Command::new(PYTHON).args(["-c", "import sys; print('%d.%d' % sys.version_info[:2])"]).output();
     let version = String::from_utf8(version.with_context(|| format!("{PYTHON} of Debian's python3"))?.stdout)?;
@@ -177,7 +178,7 @@ pub fn install_python_tests() -> Result<()> {
     }
 }
 
-/// As `install`, for the comparison.
+/// Like `install`, for `bench peers`.
 pub fn install_peers() -> Result<()> {
     install_missing(&PEERS)
 }
@@ -190,7 +191,7 @@ pub fn install_applications() -> Result<()> {
     install_missing(&APPLICATIONS)
 }
 
-/// As `install`, for the faults that are tried on a cluster.
+/// Like `install`, for the tools that inject faults.
 pub fn install_for_torture() -> Result<()> {
     install_missing(&FOR_TORTURE)
 }
@@ -278,7 +279,7 @@ fn install_packages(missing: &[&str]) -> Result<()> {
     installed.with_context(|| format!("cannot install packages; {}", advice()))
 }
 
-/// Without root, the existing lists have to do.
+/// Without root, this keeps the existing lists.
 pub fn update_package_lists() -> Result<()> {
     if rustix::process::geteuid().is_root() { apt_get(&["update"]) } else { Ok(()) }
 }

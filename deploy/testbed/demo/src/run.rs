@@ -1,4 +1,4 @@
-//! Running other programs, and where the project's own are.
+//! Runs other programs, and locates or builds the project's own.
 
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt;
@@ -7,7 +7,7 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, bail, ensure};
 
-/// Runs a command with our own terminal; an exit code other than 0 is an error.
+/// Runs a command on this process's terminal. A nonzero exit code is an error.
 pub fn must(command: &mut Command) -> Result<()> {
     let line = command_line(command);
     let status = command.status().with_context(|| line.clone())?;
@@ -57,7 +57,8 @@ pub fn without_cargo_variables(command: &mut Command) -> &mut Command {
 }
 
 pub fn workspace() -> PathBuf {
-    // As cargo says now, and not when this was compiled: checkouts that share a target folder share compiled crates.
+    // Prefer the value at run time to the one at compile time, because checkouts that share a target folder share
+    // compiled crates.
     let here = std::env::var_os("CARGO_MANIFEST_DIR").unwrap_or_else(|| env!("CARGO_MANIFEST_DIR").into());
     Path::new(&here).ancestors().nth(3).expect("xtask is three folders below the workspace").to_owned()
 }

@@ -1,4 +1,4 @@
-//! `cargo xtask fixture`: keeps what the program writes today, for the programs of later days to open.
+//! `cargo xtask fixture`: saves the data that the current program writes, for later versions to open.
 
 use std::path::PathBuf;
 
@@ -22,7 +22,7 @@ pub fn run(options: &Options) -> Result<()> {
     prerequisites::install()?;
     ensure!(rustix::process::geteuid().is_root(), "a fixture needs root: it has files of several owners, and a device");
     let program = program(options.program.as_deref())?;
-    // Its path is remembered in the data folder: it should say nothing about the machine.
+    // The data folder records this path, so it should reveal nothing about the machine.
     let scratch = std::env::temp_dir().join(format!("dfs-fixture-{}", options.name));
     std::fs::create_dir_all(&scratch).with_context(|| scratch.display().to_string())?;
     let made = Fixture::make(&program, &options.name, &scratch);

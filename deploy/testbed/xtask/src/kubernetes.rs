@@ -1,6 +1,6 @@
 //! `cargo xtask kubernetes`: installs the Helm chart in a real one-node Kubernetes, and uses its volumes under faults.
 //!
-//! This file gathers the programs and images. In `deploy/testbed/kubernetes`, `sandbox.sh` creates the namespaces,
+//! This file collects the programs and images. In `deploy/testbed/kubernetes`, `sandbox.sh` creates the namespaces,
 //! `boot.sh` starts Kubernetes in them, and `test.sh` is the test.
 
 use std::fs;

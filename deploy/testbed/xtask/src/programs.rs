@@ -1,6 +1,6 @@
-//! `cargo xtask programs`: programs and test suites that know nothing of us, on a real mount.
+//! `cargo xtask programs`: runs third-party programs and test suites on a real mount.
 //!
-//! The mount is made as an administrator makes it: by `mount -t dfs`, with options as in fstab.
+//! The task mounts as an administrator would: with `mount -t dfs` and options as in fstab.
 
 mod everyday;
 mod junction;
@@ -57,17 +57,17 @@ struct Place<'a> {
     dir: PathBuf,
     /// A fresh folder on a local disk.
     local: PathBuf,
-    /// Where outputs go.
+    /// The folder for the programs' output.
     logs: PathBuf,
     cluster: &'a Cluster,
     options: &'a Options,
     mounted: &'a Mounted,
 }
 
-/// Fails, or returns what there is to say.
+/// Runs a check, and returns its summary.
 type Check = fn(&Place) -> Result<String>;
 
-/// In this order. The last one leaves a namenode dead.
+/// The checks run in this order. The last one leaves a namenode dead.
 const CHECKS: [(&str, Check); 21] = [
     ("git", everyday::git),
     ("cargo", everyday::cargo_build),
@@ -89,7 +89,8 @@ const CHECKS: [(&str, Check); 21] = [
     ("pjdfstest", suites::pjdfstest),
     ("junction", junction::boundary),
     ("fsck", fsck),
-    // pjdfstest again; a short name, because it becomes part of the paths of sockets, which have 108 bytes.
+    // This runs pjdfstest again. The name is short, because it becomes part of socket paths, which are limited to 108
+    // bytes.
     ("degraded", suites::pjdfstest_with_a_namenode_down),
 ];
 
@@ -108,7 +109,7 @@ fn run_on(program: &Path, options: &Options) -> Result<()> {
     let dir = std::env::temp_dir().join(format!("dfs-programs-{}", std::process::id()));
     fs::create_dir_all(&dir)?;
     let result = on_a_mount(program, options, &dir);
-    // With the cluster stopped; on a failure the logs stay for whoever looks.
+    // The cluster has stopped by now. After a failure, keep the logs for inspection.
     match &result {
         Ok(()) => fs::remove_dir_all(&dir)?,
         Err(_) => eprintln!("the logs are in {}", dir.display()),
@@ -124,7 +125,7 @@ fn on_a_mount(program: &Path, options: &Options, dir: &Path) -> Result<()> {
     let extra = if has_groups { vec!["--groups=2".to_owned()] } else { Vec::new() };
     let stops_a_namenode = options.only.is_empty() || options.only.iter().any(|name| name == "degraded");
     let namenodes = if stops_a_namenode { 3 } else { 1 };
-    // With a mount that may be killed, as mounts are by default.
+    // The cluster's own mount has the default options, and the checks may kill it.
     let layout =
         Layout { namenodes, mounts: vec![dir.join("own")], mount_options: Vec::new(), extra, ..Layout::default() };
     let cluster = Cluster::up(program, &dir.join("data"), layout).context("start the cluster")?;
@@ -157,7 +158,7 @@ fn on_a_mount(program: &Path, options: &Options, dir: &Path) -> Result<()> {
     if options.restart == Some(Restart::Kill) { Ok(()) } else { mounted.unmount() }
 }
 
-/// A mount made by mount(8). Dropped, it is detached: a failed check may have left something that uses it.
+/// A mount made by mount(8). Dropping this detaches it, because a failed check may have left a process that uses it.
 struct Mounted {
     dir: PathBuf,
     supervisor: Option<Pid>,
@@ -166,7 +167,8 @@ struct Mounted {
 impl Mounted {
     fn new(cluster: &Cluster, dir: PathBuf, options: &[String], logs: &Path) -> Result<Mounted> {
         let mut mount = Command::new("mount");
-        // What fstab lines carry for others must be no obstacle. Programs and devices are as on a local disk.
+        // Options that fstab lines carry for other programs must be accepted. Set-user-ID programs and devices work as
+        // on a local disk.
         mount.args(["-v", "-t", "dfs", "-o", "allow_suid,allow_dev,_netdev,x-systemd.automount"]);
         mount.args(options.iter().flat_map(|option| ["-o", option])).arg(cluster.config()).arg(&dir);
         let said = run::run("mount", logs, &mut mount, Duration::from_secs(60))?;
@@ -196,7 +198,7 @@ impl Drop for Mounted {
     }
 }
 
-/// After all that: every file has its bytes, and nothing lies about.
+/// Checks at the end that every file has its data, and that nothing is left over.
 fn fsck(place: &Place) -> Result<String> {
     let said = place.cluster.run(["fsck", "/"])?;
     Ok(said.lines().last().unwrap_or_default().to_owned())

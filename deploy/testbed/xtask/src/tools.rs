@@ -17,10 +17,10 @@ pub struct Tool {
     optimised: bool,
 }
 
-/// POSIX behaviour of file systems, in Rust.
+/// Tests the POSIX behaviour of a file system. It is written in Rust.
 pub const PJDFSTEST: Tool = Tool { name: "pjdfstest", version: "0.2.2", optimised: false };
 
-/// Random operations on one file, compared with what it should hold.
+/// Runs random operations on one file, and compares the file with its expected contents.
 pub const FSX: Tool = Tool { name: "fsx", version: "0.3.2", optimised: true };
 
 pub const CARGO_DENY: Tool = Tool { name: "cargo-deny", version: "0.19.0", optimised: false };

@@ -1,5 +1,5 @@
-//! `cargo xtask torture`: provokes the faults of real machines on a local cluster, and checks that nothing that was
-//! promised is lost. The cells are those of the matrix in docs/testing.md.
+//! `cargo xtask torture`: injects the faults of real machines into a local cluster, and checks that its guarantees
+//! hold. The cells are those of the matrix in docs/testing.md.
 
 mod cells;
 mod plan;
@@ -64,7 +64,7 @@ struct Setup {
     _bulk_tcp: bool,
 }
 
-/// The arguments that say the same.
+/// Formats the setup as command-line arguments.
 impl fmt::Display for Setup {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.mount_options.iter().try_for_each(|option| write!(f, " -o {option}"))
@@ -195,12 +195,12 @@ impl Torture {
             interrupted: self.interrupted.clone(),
             done: Done::default(),
         };
-        // What a cell has started is stopped when it returns.
+        // A cell stops everything that it has started before it returns.
         let ended = fs::create_dir_all(&dir).map_err(Into::into).and_then(|()| (cell.run)(&mut run));
         let outcome = Outcome { done: run.done, verdict: run.verdict, error: ended.err(), elapsed: begun.elapsed() };
         outcome.print(cell, seed, &self.setup);
         if outcome.is_fine() {
-            // A folder that cannot be removed is still mounted somewhere: worth a word, and no failure of the cell.
+            // A folder that cannot be removed is still mounted somewhere. Report that, but do not fail the cell.
             if let Err(error) = fs::remove_dir_all(&dir) {
                 eprintln!("{}: {error}", dir.display());
             }
@@ -211,7 +211,7 @@ impl Torture {
     }
 
     fn end(&self, summary: &Summary) -> Result<()> {
-        // Only if no cell has left anything.
+        // This succeeds only if no cell has left any files.
         let _ = fs::remove_dir(&self.dir);
         summary.print(self.seed);
         if summary.failed.is_empty() { Ok(()) } else { bail!("failed: {}", summary.failed.join(", ")) }
@@ -221,7 +221,7 @@ impl Torture {
 struct Outcome {
     done: Done,
     verdict: Verdict,
-    /// The cell could not go on.
+    /// The error that ended the cell early.
     error: Option<anyhow::Error>,
     elapsed: Duration,
 }

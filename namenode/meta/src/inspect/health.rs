@@ -11,7 +11,7 @@ use crate::state::rows::{self, ChunkRow, StripeRow};
 use crate::state::spread::Place;
 use crate::state::view::{Fault, View};
 
-/// What is known of nodes and replicas beside the rows.
+/// The soft state about datanodes and replicas.
 #[derive(Clone, Copy)]
 pub struct Known<'a> {
     /// Whether a node answers.

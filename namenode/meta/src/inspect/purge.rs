@@ -1,4 +1,4 @@
-//! What is due to leave the trash for good.
+//! Finds the entries of the trash that are due to be purged.
 
 pub mod owners;
 pub mod quotas;
@@ -11,16 +11,17 @@ use crate::machine::ops::trash::own_name;
 use crate::state::rows;
 use crate::state::view::{Fault, View};
 
-/// How far a pass through the trash has come: behind which directory of it, and behind which name in the next one.
+/// The position of a pass through the trash: the cookie of the last finished bin, and that of the last entry in the
+/// next one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Reached {
     bin: u64,
     entry: u64,
 }
 
-/// The next things that were removed at least `kept_s` ago, each told by its directory and name, at most
-/// `TRASH_EMPTIED_MAX`; none at the end of the pass. With 0, of a trash that is off, also the directories in it, and itself
-/// last.
+/// The next entries that were removed at least `kept_s` ago, each as its directory and name. There are at most
+/// `TRASH_EMPTIED_MAX`, and none at the end of the pass. With 0, for a trash that is off, they also include the bins,
+/// and finally the trash itself.
 pub fn due(view: &dyn View, now: Timestamp, kept_s: u64, reached: &mut Reached) -> Result<Vec<(InodeId, Name)>, Fault> {
     let mut due = Vec::new();
     let Some(row) = rows::trash(view)? else { return Ok(due) };
@@ -32,7 +33,8 @@ pub fn due(view: &dyn View, now: Timestamp, kept_s: u64, reached: &mut Reached) 
         let mut is_last = entries.len() < room;
         for (cookie, entry) in entries {
             let age_s = Removed::parse(&entry.name).map(|removed| now.secs.saturating_sub(removed.at_s));
-            // They were added in the order of time; a clock that was ahead is in nobody's way.
+            // Entries are in the order of their removal, so the first young one ends the search. One from a clock that
+            // was ahead does not.
             if age_s.is_some_and(|age_s| (0..kept_s as i64).contains(&age_s)) {
                 is_last = true;
                 break;

@@ -1,4 +1,5 @@
-//! Linearizable reads: what clients ask, answered from one view, with the permissions that Linux asks for.
+//! Answers the clients' queries, each from one view of the state, with Linux's permission checks. The reads are
+//! linearizable.
 
 pub mod domains;
 pub mod full_backup;
@@ -35,19 +36,19 @@ use crate::state::view::{Fault, View};
 pub use handles::{needs_grace, reserved_by};
 pub use locate::sign_reply;
 
-/// Who asks, and when.
+/// The caller, the session and the time of a query.
 #[derive(Clone, Copy, Debug)]
 pub struct Asker<'a> {
     pub caller: &'a Caller,
     pub session: SessionId,
-    /// Number of the client's certificate. Refused as `Forbidden` if the session is somebody else's.
+    /// The ID of the client's certificate. The query is refused as `Forbidden` if the session belongs to another one.
     pub holder: NodeId,
-    /// The leader's clock: capabilities run from here.
+    /// The leader's clock, from which the lifetime of capabilities is counted.
     pub now: Timestamp,
 }
 
-/// Whether another session has a directory for itself that the query or its answer would show: `answer` must not be
-/// given before those are shared.
+/// The delegations that block the query, or that cover inodes in its answer. The leader must recall them before it
+/// sends `answer`.
 pub fn private_in_answer(
     view: &dyn View,
     session: SessionId,
@@ -65,8 +66,8 @@ pub fn private_in_answer(
     Ok(found)
 }
 
-/// Answers a client's query. Capabilities are good for 10 minutes; replicas on live nodes come first.
-/// `Query::StatFs` gets the number of files and zeros for the bytes: see [`stat_fs`].
+/// Answers a client's query. Capabilities are valid for 10 minutes, and replicas on live datanodes come first.
+/// `Query::StatFs` gets the number of files, and zeros for the bytes; see [`stat_fs`].
 pub fn answer(
     view: &dyn View,
     asker: &Asker<'_>,
@@ -153,14 +154,14 @@ fn dispatch(
     }
 }
 
-/// Whether the session lives and belongs to this client. The server asks before it proposes a
-/// mutation; `answer` asks by itself.
+/// Checks that the session exists and belongs to this client. The server calls this before it proposes a mutation, and
+/// `answer` calls it itself.
 pub fn check_session(view: &dyn View, session: SessionId, holder: NodeId) -> Result<Result<(), WireError>, Fault> {
     settle(require_session(view, session, holder))
 }
 
-/// Whether the grants in a mutation are genuine, this session's and for the right inodes. The leader
-/// asks before it proposes; `apply` relies on that.
+/// Checks that the grants in a mutation are genuine, belong to this session and cover the right inodes. The leader
+/// calls this before it proposes, and `apply` relies on that.
 pub fn check_grants(view: &dyn View, session: SessionId, op: &Op) -> Result<Result<(), WireError>, Fault> {
     let grants: Vec<(&Grant, InodeId, bool)> = match op {
         Op::SetAttr { inode, grant: Some(grant), .. } => vec![(grant, *inode, true)],
@@ -223,7 +224,7 @@ pub fn stat_fs(view: &dyn View, total_bytes: u64, free_bytes: u64) -> Result<Sta
     })
 }
 
-/// The extents of a file and the replicas behind them, for administrators.
+/// The extents of a file and their replicas, for administrators.
 pub fn file_info(
     view: &dyn View,
     inode: InodeId,
@@ -335,7 +336,7 @@ fn read_dir(
     let Content::Directory { parent, .. } = directory.content else {
         return Err(refuse(ErrorKind::NotADirectory, "not a directory"));
     };
-    // What is behind a name is for those who may search the directory; its names for those who may read it.
+    // Reading the names needs read permission on the directory, and their attributes also need search permission.
     let attrs = attrs && permission::allows(view, inode, &directory, asker.caller, EXECUTE)?;
     let limit = limit.clamp(1, READDIR_PAGE_MAX) as usize;
     let mut listed = rows::list_dir(view, inode, after, limit + 1)?;
@@ -393,18 +394,18 @@ fn open_ahead(
             continue;
         }
         match open(view, asker, nodes, *other, true, false) {
-            // Nobody asked for it: no reason to give is of interest.
+            // The client did not need this file, so the reason for the refusal does not matter.
             Err(Failure::Refused(_)) => {}
             Err(fault) => return Err(fault),
-            // Only regular files have a map.
+            // Only regular files have an extent map.
             Ok(other) => ahead.extend(Some(other).filter(|other| other.front.is_some())),
         }
     }
     Ok(Answer::OpenedAhead { opened, others: ahead })
 }
 
-/// Whether a session that the leader has noted to have an inode open keeps it: it has a name, or is held. Whoever does
-/// not hold it would lose it without notice.
+/// Whether an inode that the leader has recorded as open for a session will stay, because it has a name or is held for
+/// the session. Otherwise the session could lose it without notice.
 pub fn is_kept(view: &dyn View, inode: InodeId, session: SessionId) -> Result<bool, Fault> {
     if let Some((snapshot, _)) = inode.snapshot() {
         return Ok(past::coverage::tagged(view, snapshot)?.is_some());

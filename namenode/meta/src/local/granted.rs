@@ -12,7 +12,7 @@ use crate::state::rows::{self, Content, DentryRow, DirIndexRow, InodeRow, XattrR
 use crate::state::view::Fault;
 
 impl LocalTree {
-    /// Takes in the pages of a delegation. `held` says that the copy had the first directory when it was requested. An
+    /// Installs the pages of a delegation. `held` says that the copy had the first directory when it was requested. An
     /// inode `is_outdated` if this client may have changed or returned it since the leader read it. Returns the
     /// directories and the files that were delegated and are not here: the caller must return them.
     pub fn install(

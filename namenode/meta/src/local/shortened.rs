@@ -1,5 +1,5 @@
-//! Leaves out of a session's queue what comes and goes within it: temporary files and folders, which programs make all the
-//! time.
+//! Removes from a session's queue the inodes that are created and deleted again within it, such as the temporary files
+//! and directories that programs make all the time.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
@@ -12,10 +12,11 @@ use crate::machine::private::Touched;
 #[derive(Clone, PartialEq, Debug)]
 pub struct Queued {
     pub step: Step,
-    /// The first change that it stands for, and the last: they are counted one after the other.
+    /// The position of the first change that the step stands for; `position` is that of the last. Changes are numbered
+    /// consecutively.
     pub first: u64,
     pub position: u64,
-    /// How many reserved numbers of inodes it uses up.
+    /// How many reserved inode numbers it uses up.
     pub numbers: u64,
 }
 
@@ -26,10 +27,10 @@ impl Queued {
     }
 }
 
-/// The same queue without what is made in it, removed again, and not touched otherwise. Of that remains what can be seen of
-/// the directories that it was in: when they changed, and which places in a listing were given out.
+/// The queue without the inodes that it creates, removes and does not otherwise touch. Only their visible effects on
+/// their directories remain: the times of the changes, and the cookies that were used.
 ///
-/// What is made must have numbers that rise from step to step.
+/// The numbers of the created inodes must rise from step to step.
 pub fn shortened(queue: Vec<Queued>) -> Vec<Queued> {
     let gone = Gone::find(&queue);
     if gone.inodes.is_empty() {
@@ -50,7 +51,7 @@ pub fn shortened(queue: Vec<Queued>) -> Vec<Queued> {
             Some((directory, entries, changes)) => {
                 left.last = left.last.max(queued.step.inode);
                 left.numbers += queued.numbers;
-                // Of a directory that is gone as well nothing can be seen.
+                // A directory that is elided too has no visible effects.
                 if !gone.inodes.contains(&directory) {
                     let passage = left.passages.entry(directory).or_insert(Passage::since(queued.first));
                     passage.entries += entries;
@@ -69,18 +70,18 @@ pub fn shortened(queue: Vec<Queued>) -> Vec<Queued> {
     left.queue
 }
 
-/// What comes and goes.
+/// The inodes that are created and removed within the queue.
 #[derive(Default)]
 struct Gone {
     inodes: HashSet<InodeId>,
-    /// Those that make and remove it, by their places.
+    /// The indexes of the steps that create and remove them.
     steps: HashSet<usize>,
 }
 
 impl Gone {
     fn find(queue: &[Queued]) -> Gone {
         let mut gone = Gone::default();
-        // What was made here and has not been touched since, by which step, and what has which name.
+        // The inodes that were created here and not touched since, each with its step, and the inode of each name.
         let mut made: HashMap<InodeId, usize> = HashMap::new();
         let mut names: HashMap<(InodeId, &Name), InodeId> = HashMap::new();
         for (index, Queued { step, .. }) in queue.iter().enumerate() {
@@ -114,15 +115,15 @@ impl Gone {
     }
 }
 
-/// The queue that is left.
+/// The shortened queue, while it is being built.
 struct Left {
     queue: Vec<Queued>,
-    /// Of directories that something passed through, and no step says it yet.
+    /// For each directory, the elided changes that no step reports yet.
     passages: BTreeMap<InodeId, Passage>,
-    /// The highest number of anything that is gone, and how many there are that no step uses up yet.
+    /// The highest elided inode number. `numbers` counts the elided numbers that no step uses up yet.
     last: Option<InodeId>,
     numbers: u64,
-    /// Of the last step that was looked at.
+    /// The position of the last step that was examined.
     position: u64,
 }
 
@@ -140,9 +141,9 @@ impl Passage {
 }
 
 impl Left {
-    /// Says what has passed through the directories that this may touch.
+    /// Adds the steps for the elided changes in the directories that `op` may touch.
     fn tell_before(&mut self, op: &Op) {
-        // These may concern a directory that they know by its name only.
+        // These may affect a directory that they identify only by its name.
         if matches!(op, Op::Rename { .. } | Op::Rmdir { .. }) {
             return self.tell_all();
         }

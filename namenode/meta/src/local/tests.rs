@@ -1,4 +1,4 @@
-//! The copy and the cluster come to the same rows, whatever is done.
+//! The copy and the cluster end up with the same rows after any operations.
 
 use dfs_proto::ErrorKind;
 use dfs_proto::limits::RESERVE_MAX;
@@ -22,14 +22,14 @@ fn make(parent: InodeId, text: &str, node: NewNode) -> Op {
     Op::MakeMasked { parent, name: name(text), node, mode, umask, exclusive: true, open: None, replication, private }
 }
 
-/// A cluster, a session with a private directory in it, and the session's copy.
+/// A cluster, a session with a delegated directory in it, and the session's copy.
 struct Pair {
     rig: Rig,
     tree: LocalTree,
     top: InodeId,
     steps: Vec<Queued>,
     clock: i64,
-    /// Names of which the cluster was told only that they had come and gone.
+    /// The number of names that reached the cluster only as elided changes.
     passed: u32,
 }
 
@@ -75,13 +75,14 @@ impl Pair {
         let sent = self.rig.op(Op::Sequence { steps });
         self.rig.caller = caller;
         assert!(matches!(sent, Ok(OpReply::Sequence { .. })), "{sent:?}");
-        // Both know of the same numbers, whether or not what had them was ever told.
+        // Both sides have used the same numbers, including those of elided inodes.
         let reserved = rows::session_inodes(&self.rig.state, self.rig.session).unwrap();
         let left: u64 = reserved.iter().map(|(_, row)| row.end.0 - row.next.0).sum();
         assert_eq!(left, self.tree.numbers_left());
     }
 
-    /// Every row of an inode, a name or an attribute that the copy has is the cluster's, and it has all below `top`.
+    /// Checks that each inode, entry and attribute row of the copy equals the cluster's, and that the copy has all rows
+    /// below `top`.
     fn compare(&self) {
         let private = self.tree.below(self.top).unwrap();
         let mut compared = 0;
@@ -91,7 +92,7 @@ impl Pair {
             }
             let theirs = self.rig.state.get(table, key).unwrap();
             if table == Table::Inodes && InodeRow::inode_of_key(key) == Some(self.top) {
-                // But for where it lies, which the copy does not know.
+                // The rows differ in the parent, which the copy does not know.
                 let inode = self.top;
                 assert_eq!(self.tree.attr(inode).unwrap(), Some(self.rig.attr(inode)));
                 continue;
@@ -108,7 +109,7 @@ impl Pair {
     }
 }
 
-/// A small generator: the same numbers from the same seed.
+/// A small deterministic random number generator.
 struct Dice(u64);
 
 impl Dice {
@@ -127,7 +128,7 @@ fn what_a_session_has_done_by_itself_the_cluster_comes_to_as_well() {
     let mut passed = 0;
     for seed in 1..=12 {
         let mut pair = Pair::new();
-        // Half of them only make and remove, so that much comes and goes.
+        // Half of the runs only create and remove, so that many inodes are elided.
         let kinds = if seed % 2 == 0 { 12 } else { 8 };
         let mut dice = Dice(seed);
         let names = &["a", "b", "c", "d", "e"][..if kinds == 8 { 2 } else { 5 }];
@@ -166,14 +167,14 @@ fn what_a_session_has_done_by_itself_the_cluster_comes_to_as_well() {
             if pair.tree.route_op(&op).unwrap() != Routed::Here {
                 continue;
             }
-            // Refused or not: what is refused here is not sent.
+            // An operation that the copy refuses is not sent.
             if let Ok(reply) = pair.here(&caller, op) {
                 done += 1;
                 if let OpReply::Made { attr, .. } = reply {
                     inodes.push(attr.inode);
                 }
             }
-            // Also what was shortened before.
+            // Also shorten a queue that was shortened before.
             if round % 7 == 0 {
                 pair.steps = shortened(std::mem::take(&mut pair.steps));
             }
@@ -217,7 +218,7 @@ fn nobody_else_sees_a_private_directory_or_changes_it_until_it_is_shared() {
     };
     pair.rig.apply(share).unwrap();
     assert_eq!(ways(&pair.rig, &lookup), []);
-    // The refusal was not remembered: the same request is done now.
+    // The refusal was not stored, so the same request succeeds now.
     if let Body::Client { acked_below, .. } = &mut command {
         *acked_below = 1;
     }
@@ -321,7 +322,7 @@ fn what_reaches_outside_is_not_decided_here() {
     }
     assert_eq!(pair.tree.tops_named(outside, &name("top")), [top]);
 
-    // What is forgotten is asked for elsewhere; a directory in it goes on by itself.
+    // Queries about a forgotten directory go to the leader, but its subdirectory stays in the copy.
     pair.send();
     pair.tree.forget(top).unwrap();
     assert_eq!(pair.tree.route_query(&Query::GetAttr { inode: file }).unwrap(), Routed::There);
@@ -335,7 +336,7 @@ fn what_reaches_outside_is_not_decided_here() {
         panic!()
     };
     assert_eq!((page.parent, page.entries[0].inode), (top, deeper));
-    // A walk upwards ends at the end of the copy.
+    // A walk towards the root ends at the top of the copy.
     let rename = Op::Rename {
         from_parent: below,
         from_name: name("deeper"),
@@ -397,14 +398,14 @@ fn numbers_are_reserved_within_a_limit_and_go_with_their_session() {
     let session = pair.rig.session;
     let ranges = |pair: &Pair| rows::session_inodes(&pair.rig.state, session).unwrap().len();
     assert_eq!(ranges(&pair), 2);
-    // Answers may get lost, however often: these take the place of what nobody uses.
+    // Replies may get lost any number of times. New ranges replace the unused ones.
     for expected in [1, 2, 1] {
         pair.rig.op(Op::Reserve { count: RESERVE_MAX / 2 }).unwrap();
         assert_eq!(ranges(&pair), expected);
     }
     pair.rig.apply(Body::ExpireSessions { sessions: vec![session] }).unwrap();
     assert!(rows::session_inodes(&pair.rig.state, session).unwrap().is_empty());
-    // Used or not, they are never given out again.
+    // Reserved numbers are never issued again, even if they were not used.
     pair.rig.open_session();
     assert_eq!(pair.rig.mkdir(InodeId::ROOT, "later").inode, InodeId(next.0 + 4 * 4096));
 }

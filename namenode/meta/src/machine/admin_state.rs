@@ -1,9 +1,9 @@
-//! The admin states of a datanode, and which may follow which. `CONSISTENCY.md`, section 9.1.
+//! The admin states of a datanode, and the allowed transitions. `CONSISTENCY.md`, section 9.1.
 
 use dfs_proto::msg::admin::Duty;
 use dfs_proto::{ErrorKind, NodeId, WireError};
 
-/// Whether the node is to hold nothing in the end.
+/// Whether the datanode is meant to end up empty.
 pub fn leaves(duty: &Duty) -> bool {
     match duty {
         Duty::Serving | Duty::Maintenance { .. } => false,
@@ -13,14 +13,14 @@ pub fn leaves(duty: &Duty) -> bool {
     }
 }
 
-/// What a node hears whose number has been given up.
+/// The error message for a datanode that was removed.
 pub fn removed(node: NodeId) -> String {
     format!(
         "node {node} was removed from the cluster and its ID cannot be reused; add a new datanode, which can adopt its volumes with `dfs volume add`"
     )
 }
 
-/// Refuses a step that skips something.
+/// Refuses a transition that skips a state.
 pub fn check_step(node: NodeId, before: Duty, after: Duty) -> Result<(), WireError> {
     let allowed = match before {
         Duty::Serving | Duty::Maintenance { .. } => {
@@ -40,7 +40,7 @@ pub fn check_step(node: NodeId, before: Duty, after: Duty) -> Result<(), WireErr
     allowed.then_some(()).ok_or_else(|| WireError::new(ErrorKind::InvalidArgument, message()))
 }
 
-/// One word for people.
+/// The state's name for messages.
 pub fn name(duty: &Duty) -> &'static str {
     match duty {
         Duty::Serving => "in service",

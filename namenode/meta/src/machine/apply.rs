@@ -1,4 +1,4 @@
-//! Dispatches commands. What each does is in its own file under `ops`.
+//! Dispatches commands. Each is implemented in its own file under `ops`.
 
 use dfs_proto::msg::meta::{Op, OpReply};
 use dfs_proto::msg::qualifier::Qualifier;
@@ -26,18 +26,18 @@ use crate::machine::{
 use crate::state::rows::SnapshotRow;
 use crate::state::view::{Fault, View};
 
-/// On whose behalf an operation is done.
+/// The client for which an operation is performed.
 pub(crate) struct Client<'a> {
     pub session: SessionId,
     pub caller: &'a Caller,
     pub now: Timestamp,
     pub knowledge: Option<Knowledge<'a>>,
-    /// The number that the session has chosen for what this makes, out of those it has reserved.
+    /// The reserved inode number that the session has chosen for the inode that this operation creates.
     pub chosen: Option<InodeId>,
     pub qualifier: Option<&'a Qualifier>,
 }
 
-/// What the leader knew of who has a file open whose name is to be removed.
+/// What the leader knew about the sessions that have open a file whose name is being removed.
 #[derive(Clone, Copy)]
 pub(crate) struct Knowledge<'a> {
     pub expected: Option<InodeId>,
@@ -50,8 +50,8 @@ impl Knowledge<'_> {
     pub const UNDECIDED: Knowledge<'static> = Knowledge { expected: None, holders: &[], undecided: true };
 }
 
-/// Applies a batch. Later commands see what earlier ones did. A refused command changes nothing; a
-/// fault ends everything, and none of the batch may be written.
+/// Applies a batch of commands. Later commands see the effects of earlier ones. A refused command changes nothing. A
+/// fault aborts the batch, and none of it may be written.
 pub fn apply(view: &dyn View, commands: &[Command]) -> Result<Applied, Fault> {
     let mut tx = Tx::open(view)?;
     let mut outcomes = Vec::with_capacity(commands.len());
@@ -108,7 +108,8 @@ fn commits_data(op: &Op) -> bool {
     matches!(op, Op::Commit { .. } | Op::CommitHashed { .. } | Op::MakeDelegated { .. })
 }
 
-/// Does a client's request unless it was done before. Who `is_told_of_privacy` does not put the same request again.
+/// Performs a client's request unless it has a stored reply. With `is_told_of_privacy`, a refusal because of a
+/// delegation is stored too, since it goes to the client and the same request is not proposed again.
 fn once<'v>(
     tx: &mut Tx<'v>,
     id: RequestId,
@@ -120,7 +121,7 @@ fn once<'v>(
         Request::Answered(outcome) => Ok(outcome),
         Request::New => {
             let outcome = tx.attempt(operate)?;
-            // The leader has the inode shared and asks again, under the same number.
+            // The leader recalls the delegation, and proposes the request again under the same number.
             let again = |error: &WireError| error.kind == ErrorKind::Private && !is_told_of_privacy;
             if !outcome.as_ref().is_err_and(again) {
                 dedup::remember(tx, id, &outcome)?;
@@ -130,7 +131,7 @@ fn once<'v>(
     }
 }
 
-/// `perform`, unless the key forbids it or another session has one of the directories that it touches for itself.
+/// As `perform`, but refuses the operation if the key forbids it, or if it touches another session's delegation.
 pub(crate) fn operate(
     tx: &mut Tx<'_>,
     client: &Client<'_>,

@@ -22,7 +22,7 @@ use retention::Pins;
 
 pub use restore::{Restore, restore, time_floor};
 
-/// Retained chunks that one step reads or releases.
+/// The most retained chunks that one step reads or releases.
 const PAGE: usize = if cfg!(test) { 2 } else { 1024 };
 
 #[derive(Clone, PartialEq, Serialize, Deserialize, Debug)]

@@ -1,4 +1,5 @@
-//! The life of a chunk, and the tables that follow it: what each node keeps, the digests, who needs attention.
+//! Changes the state of chunks, and maintains the tables that depend on it: each datanode's replicas and digests, and
+//! the chunks that need repair.
 
 use dfs_proto::chunk::{digest_shard, replica_digest};
 use dfs_proto::{ChunkId, Epoch, NodeId};
@@ -12,8 +13,8 @@ use crate::state::rows::{
 };
 use crate::state::view::Fault;
 
-/// Ends an open chunk at its committed length: `kept` are its replicas from here on, the epoch rises
-/// so that nobody appends under the old one. One without living bytes is deleted at once, unless a backup may name it.
+/// Seals an open chunk at its committed length, with `kept` as its replicas. The epoch rises, so that no writer can
+/// append under the old one. A chunk without live bytes is deleted at once, unless a backup may name it.
 pub(crate) fn seal(tx: &mut Tx<'_>, chunk: ChunkId, row: ChunkRow, kept: Vec<NodeId>) -> Result<(), Fault> {
     let ChunkState::Open { session } = row.state else {
         return Err(Fault(format!("chunk {chunk} is already sealed")));
@@ -37,8 +38,8 @@ pub(crate) fn seal(tx: &mut Tx<'_>, chunk: ChunkId, row: ChunkRow, kept: Vec<Nod
     Ok(())
 }
 
-/// Forgets a sealed chunk. Its replicas are deleted by orders; ids are never used again, so a replica
-/// that turns up later is known to be superfluous. A member of a stripe stays until the stripe ends.
+/// Deletes the rows of a sealed chunk; orders then delete its replicas. IDs are never reused, so a replica that turns
+/// up later is known to be obsolete. A member of a stripe stays until the stripe ends.
 pub(crate) fn delete(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) -> Result<(), Fault> {
     if stripes::keep_unused(tx, chunk, row)? {
         return Ok(());
@@ -57,8 +58,8 @@ pub(crate) fn delete(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) -> Result<
     Ok(())
 }
 
-/// All nodes of a chunk have gathered it: it is sealed from here on, under the epoch that they have. The caller sees to
-/// it that something in it lives.
+/// Seals the new chunk of a compaction, which all its datanodes have written, under the epoch that they have. The
+/// caller must give it live bytes.
 pub(crate) fn gathered(tx: &mut Tx<'_>, chunk: ChunkId, row: ChunkRow) -> Result<(), Fault> {
     let row = ChunkRow { state: ChunkState::Sealed, ..row };
     for node in &row.replicas {
@@ -68,7 +69,7 @@ pub(crate) fn gathered(tx: &mut Tx<'_>, chunk: ChunkId, row: ChunkRow) -> Result
     note_attention(tx, chunk, &row)
 }
 
-/// Nobody gathers the chunk any more. A replica of it that turns up later is known to be superfluous.
+/// Deletes the new chunk of an abandoned compaction. A replica that turns up later is known to be obsolete.
 pub(crate) fn forget_gathering(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) -> Result<(), Fault> {
     for node in &row.replicas {
         tx.delete(NodeChunkRow::key(*node, chunk));
@@ -80,8 +81,8 @@ pub(crate) fn forget_gathering(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) 
     Ok(())
 }
 
-/// A sealed chunk ends at `len`, in front of where it did: no disk has the rest. Its replicas go on counting, under a
-/// new epoch; those that are shorter still are bad ones, as after any seal.
+/// Truncates a sealed chunk to `len`, because no disk has the rest. Its replicas still count, under a new epoch. Those
+/// that are even shorter are bad, as after any seal.
 pub(crate) fn cut(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, len: u32) -> Result<(), Fault> {
     stripes::forget(tx, chunk)?;
     let Some(before) = &tx.get(&ChunkRow::key(chunk))? else { return Ok(()) };
@@ -101,7 +102,7 @@ pub(crate) fn cut(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, len: u32) -> Re
     Ok(())
 }
 
-/// A verified copy counts from here on.
+/// Adds a verified copy to the chunk's replicas.
 pub(crate) fn add_replica(tx: &mut Tx<'_>, chunk: ChunkId, mut row: ChunkRow, node: NodeId) -> Result<(), Fault> {
     row.replicas.push(node);
     classes::make_pending(tx, chunk)?;
@@ -111,7 +112,7 @@ pub(crate) fn add_replica(tx: &mut Tx<'_>, chunk: ChunkId, mut row: ChunkRow, no
     note_attention(tx, chunk, &row)
 }
 
-/// A replica of a sealed chunk counts no longer.
+/// Removes a replica from a sealed chunk.
 pub(crate) fn drop_replica(tx: &mut Tx<'_>, chunk: ChunkId, mut row: ChunkRow, node: NodeId) -> Result<(), Fault> {
     row.replicas.retain(|replica| *replica != node);
     tx.delete(NodeChunkRow::key(node, chunk));
@@ -143,7 +144,7 @@ pub(crate) fn rehome(
     note_attention(tx, chunk, &row)
 }
 
-/// Keeps the `Attention` row of a chunk whose replicas or target have changed.
+/// Updates the `Attention` row of a chunk whose replicas or target have changed.
 pub(crate) fn note_attention(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) -> Result<(), Fault> {
     let noted = tx.get(&AttentionRow::key(chunk))?.is_some();
     match (row.needs_attention(), noted) {
@@ -157,7 +158,7 @@ pub(crate) fn note_attention(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) ->
     Ok(())
 }
 
-/// Puts a sealed replica into its node's digest, or takes it out: XOR does both.
+/// Adds a sealed replica to its datanode's digest, or removes it. XOR does both.
 fn flip_digest(tx: &mut Tx<'_>, node: NodeId, chunk: ChunkId, row: &ChunkRow) -> Result<(), Fault> {
     let shard = digest_shard(chunk);
     let before = tx.get(&NodeDigestRow::key(node, shard))?.map_or(0, |row| row.digest);

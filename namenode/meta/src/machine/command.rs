@@ -1,4 +1,4 @@
-//! What stands in the replicated log, and what applying it answers.
+//! The commands in the replicated log, and the results of applying them.
 
 use std::net::SocketAddr;
 
@@ -29,12 +29,13 @@ use crate::machine::ops::rotation::RotationCommand;
 use crate::machine::stripes::StripeCommand;
 use crate::state::view::Change;
 
-/// One entry of the log. The leader has put everything into it that applying must not look up
-/// elsewhere: the time, the placement, new secrets.
+/// One command in the log. The leader has put into it everything that `apply` must not look up elsewhere: the time, the
+/// placement and new secrets.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Debug)]
 pub struct Command {
-    /// The leader's clock when it proposed this. It becomes time stamps, and decides only whether a removed file is old
-    /// enough for the trash and whether a write lease or a recorded call has expired.
+    /// The leader's clock when it proposed the command. It is the only time that `apply` knows. It supplies the
+    /// timestamps and decides what is due, such as whether a removed file is old enough for the trash, or whether a
+    /// write lease or a recorded call has expired.
     pub now: Timestamp,
     pub body: Body,
 }
@@ -43,22 +44,22 @@ pub struct Command {
 #[derive(Clone, PartialEq, Debug)]
 pub enum Body {
     // The cluster and its namenodes.
-    /// Makes the cluster: configuration, root directory, first capability key. Once.
+    /// Creates the cluster: its configuration, root directory and first capability key. It succeeds only once.
     Genesis { cluster: ClusterId, default_replication: u8, min_copies: u8, lease_ms: u64, key: CapabilityKey } = 0,
-    /// From here on these rules hold (`crate::machine::rules`). Never earlier ones than before.
+    /// Puts these rules in force (`crate::machine::rules`). The rules never go back to an earlier version.
     SetRules(u32) = 23,
     /// Changes a cluster setting.
     SetSetting { setting: Setting, value: u64 } = 30,
-    /// Changes nothing: each namenode notes the hash that its state had before this entry, and they compare.
+    /// Changes nothing. Each namenode records its state hash from before this entry, and they compare the hashes.
     CheckState = 14,
-    /// A namenode's number is given to the data folder with this number. Refused if it was given before.
+    /// Binds a namenode ID to the data directory with this disk ID. Refused if the namenode ID was used before.
     AdmitNamenode { node: NodeId, disk: u64 } = 12,
-    /// A namenode's number is used up.
+    /// Retires a namenode ID for good.
     RetireNamenode { node: NodeId } = 13,
-    /// A majority of the namenodes is lost for good, and the `survivor` goes on without them. All sessions end.
+    /// A majority of the namenodes is lost for good, and the `survivor` continues without them. All sessions end.
     Recover {
         survivor: NodeId,
-        /// Those that were members with it.
+        /// The other members of its group.
         others: Vec<NodeId>,
     } = 21,
 
@@ -66,10 +67,11 @@ pub enum Body {
     /// Reply: `Session`.
     OpenSession {
         description: String,
-        /// Number of the client's certificate; what capabilities are made out to.
+        /// The ID of the client's certificate, to which capabilities are issued.
         holder: NodeId,
     } = 1,
-    /// Ends sessions whose lease has run out: their open chunks, but for journals, are sealed, what they held is reclaimed.
+    /// Ends sessions whose lease has expired. Their open chunks are sealed, except for journals, and their unlinked
+    /// inodes are released.
     ExpireSessions { sessions: Vec<SessionId> } = 3,
     /// The session is being evicted, so its mount can reclaim nothing.
     #[since(7)]
@@ -82,24 +84,24 @@ pub enum Body {
     /// A client's mutation. Reply: `Op`.
     Client {
         id: RequestId,
-        /// Replies with lower numbers are forgotten.
+        /// Stored replies with lower numbers are deleted.
         acked_below: u64,
         caller: Caller,
         op: Op,
         /// For `Op::AllocateChunks`: the nodes of each chunk, one list per chunk. Empty otherwise.
         placement: Vec<Vec<NodeId>>,
     } = 2,
-    /// A client's mutation that can take a last name away, with what the leader knows of open files.
-    /// Otherwise as `Client`. Reply: `Op`.
+    /// A client's mutation that can remove an inode's last name, with what the leader knows about open files. Otherwise
+    /// as `Client`. Reply: `Op`.
     Removal {
         id: RequestId,
         acked_below: u64,
         caller: Caller,
         op: Op,
-        /// What the name led to when the leader looked, and who had that open.
+        /// The inode that had the name when the leader checked. `holders` are the sessions that had it open.
         expected: Option<InodeId>,
         holders: Vec<SessionId>,
-        /// Others may have it open.
+        /// Other sessions may have it open too.
         undecided: bool,
     } = 9,
     /// As `Client`, or with `openers` as `Removal`, for a Hadoop client (`crate::machine::hadoop`). Reply: `Op`.
@@ -118,9 +120,9 @@ pub enum Body {
     ResumeCall(CallAttempt) = 43,
 
     // Journals.
-    /// A journal whose session has ended is over: what its notes say that the file of this version lacks, `extents` in the
-    /// journal, becomes part of the file. Refused if the file has another version. That no note is missing which anybody
-    /// was promised is for the proposer to know.
+    /// Replays and ends the journal of an ended session. `extents` are the data in the journal that this version of the
+    /// file lacks, and they become part of the file. Refused if the file has another version. The proposer must make
+    /// sure that no acknowledged record is missing.
     RollForward { inode: InodeId, chunk: ChunkId, version: u64, extents: Vec<Extent>, mtime: Option<Timestamp> } = 20,
     #[since(7)]
     ReplaySession(super::ops::session_journal::ReplaySession) = [44, 7, 7],
@@ -129,9 +131,9 @@ pub enum Body {
     RevokeJournal { inode: InodeId, chunk: ChunkId } = [44, 7, 8],
 
     // Background work on the namespace.
-    /// Takes apart inodes without a name, at most `extents_max` extents in all.
+    /// Deletes unlinked inodes, and at most `extents_max` extents in total.
     Reclaim { inodes: Vec<InodeId>, extents_max: u32 } = 8,
-    /// Who holds nameless inodes has changed, or become known. What is no orphan is passed over.
+    /// Updates the holders of unlinked inodes. Skips inodes that are not orphans.
     Holders { changes: Vec<HolderChange> } = 10,
     /// Does the next step of a truncation that its client has left incomplete.
     #[since(7)]
@@ -144,38 +146,38 @@ pub enum Body {
     /// Adds the next page of older names to the link index.
     #[since(6)]
     IndexLinks = [44, 0],
-    /// Whether and for how long what is removed is kept.
+    /// Sets whether the trash keeps removed entries, and for how long.
     SetTrash(Trash) = 24,
-    /// What has these names, each told by its directory, goes for good. Passed over is what does not lie in the trash any
-    /// more, and directories that are not empty.
+    /// Purges these entries, each given by its directory and name. Skips entries that are no longer in the trash, and
+    /// directories that are not empty.
     EmptyTrash { entries: Vec<(InodeId, Name)> } = 25,
 
     // Datanodes and chunks.
-    /// A datanode is new, or is reached at another address.
+    /// Registers a new datanode, or a new address of one.
     PutDatanode { node: NodeId, addr: SocketAddr } = 4,
-    /// A datanode's duty changes, if it still is what the proposer saw.
+    /// Changes a datanode's admin state, if that is still the one that the proposer saw.
     SetDuty { node: NodeId, before: Duty, after: Duty } = 11,
-    /// Whether and from when on chunks are moved from full datanodes to empty ones.
+    /// Turns balancing on or off, and sets its threshold.
     SetBalance(Balance) = 19,
     /// A copy was completed, verified and synced on `node`. Refused if the chunk has changed since.
     AddReplica { chunk: ChunkId, epoch: Epoch, len: u32, node: NodeId } = 5,
-    /// The replica on `node` no longer counts. Nothing happens if it did not count before; the last
-    /// replica is never dropped. That good copies remain is for the proposer to know.
+    /// Removes the replica on `node` from the chunk's row, if it is listed. The last replica is never dropped. The
+    /// proposer must make sure that good replicas remain.
     DropReplica { chunk: ChunkId, epoch: Epoch, node: NodeId } = 6,
-    /// A sealed chunk ends at `len` bytes: what was committed behind that was never synced, and is on no disk. Refused
-    /// unless the chunk is what the proposer saw, with exactly these replicas. That none of them can be longer is for
-    /// the proposer to know.
+    /// Truncates a sealed chunk to `len` bytes, because the committed bytes after that were never synced and are on no
+    /// disk. Refused unless the chunk is as the proposer saw it, with exactly these replicas. The proposer must make
+    /// sure that none of them is longer.
     CutChunk { chunk: ChunkId, epoch: Epoch, len: u32, replicas: Vec<NodeId> } = 15,
     /// Gives up a sealed chunk that is lost for good. `replicas` are those that the proposer has judged. Needs rules 6.
     WriteOff { chunk: ChunkId, epoch: Epoch, replicas: Vec<NodeId> } = 41,
-    /// A new chunk is to be gathered on `nodes` out of `pieces` of the `sources`, which are sealed chunks at these
-    /// epochs. It is found again in the rows (`Compactions`).
+    /// Begins a compaction: `nodes` are to write a new chunk from `pieces` of the `sources`, which are sealed chunks at
+    /// these epochs. The plan is stored in `Compactions`.
     BeginCompaction { sources: Vec<(ChunkId, Epoch)>, pieces: Vec<Piece>, nodes: Vec<NodeId> } = 16,
-    /// All nodes of a chunk that was gathered have it: extents that name bytes of its pieces come to name it instead.
-    /// Each is told by its inode and the end of its range in the file; at most `RANGE_EXTENTS_MAX`. Those that are not
-    /// there, or name something else by now, are passed over; refused if that is all of them.
+    /// Points extents at the new chunk of a compaction, once all its datanodes have written it. Each extent is
+    /// identified by its inode and the end of its file range, and there are at most `RANGE_EXTENTS_MAX`. Skips those
+    /// that are gone or refer to other data by now, and is refused if it skips all.
     Relocate { chunk: ChunkId, extents: Vec<(InodeId, u64)> } = 17,
-    /// A compaction is over, or given up: then the chunk, which is still gathering, is deleted.
+    /// Ends a compaction. If it was abandoned before its new chunk was sealed, that chunk is deleted.
     EndCompaction { chunk: ChunkId } = 18,
     /// These sealed chunks are due to be erasure-coded with this scheme, or to be replicated again. At most
     /// `stripes::SET_CODING_MAX`. Skips those that are gone, open, unused or have lost their end.
@@ -188,15 +190,15 @@ pub enum Body {
     Classes(ClassCommand) = 40,
 
     // Snapshots, the change feed and backups.
-    /// Takes a snapshot of the whole tree, unless there is one of that name with the same mark: then this has been done.
-    /// Refused as `Private` while a file has a journal, unless it is to be taken `anyway`. Of so many clients and files that
-    /// were `late` what was done last may be missing.
+    /// Takes a snapshot of the whole tree. Does nothing if one with this name and mark exists, because the request is
+    /// then a repetition. Refused as `Private` while a file has a journal, unless `anyway` is set. `late` is the number
+    /// of clients and files whose latest changes it may lack.
     TakeSnapshot { name: Name, mark: u64, late: u32, anyway: bool } = 26,
-    /// What only this snapshot has is forgotten later, by `ForgetPast`.
+    /// Removes a snapshot. `ForgetPast` later deletes what only this snapshot needed.
     RemoveSnapshot { name: Name } = 27,
-    /// Forgets what rows were: keys of `Table::Past` that no snapshot needs, at most `PAST_FORGOTTEN_MAX`; those that are
-    /// gone are passed over. `swept`: nothing is left of so many removed snapshots. That both is true is for the proposer
-    /// to know.
+    /// Deletes pre-images. `keys` are at most `PAST_FORGOTTEN_MAX` keys of `Table::Past` that no snapshot needs;
+    /// missing ones are skipped. `swept` is the number of removed snapshots that are then fully cleaned up. The
+    /// proposer must make sure that both are true.
     ForgetPast { keys: Vec<Vec<u8>>, swept: Option<u64> } = 28,
     /// A client's request. `is_admin` is the role of its key.
     #[since(6)]
@@ -244,7 +246,7 @@ pub enum Body {
     // Keys, certificates and secrets.
     /// Records a key with its restrictions.
     RegisterKey(KeyInfo) = 31,
-    /// The certificate with this number is good no longer.
+    /// Revokes the certificate with this ID.
     RevokeKey { client: NodeId } = 22,
     /// Gives a subtree key the history from before its creation.
     #[since(7)]
@@ -297,7 +299,7 @@ pub struct Pruned {
     pub open: bool,
 }
 
-/// Sessions that no longer hold a nameless inode (`rows::UNDECIDED` among them), and those that do.
+/// The sessions that stop holding an unlinked inode, which may include `rows::UNDECIDED`, and those that start to.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct HolderChange {
     pub inode: InodeId,
@@ -306,7 +308,7 @@ pub struct HolderChange {
 }
 
 impl Body {
-    /// The client's request that this carries out.
+    /// The client's request that this command performs.
     pub fn request(&self) -> Option<RequestId> {
         match self.unqualified().0 {
             Body::Client { id, .. } | Body::Removal { id, .. } | Body::Hadoop { id, .. } => Some(*id),
@@ -323,7 +325,7 @@ impl Body {
     }
 }
 
-/// A command that was done.
+/// The reply to a successful command.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum Reply {
     Done,
@@ -331,7 +333,7 @@ pub enum Reply {
     Op(OpReply),
 }
 
-/// What the proposer is told. A refusal has changed nothing (but that it is remembered).
+/// The result for the proposer. A refusal has changed nothing, except that it may be stored as the request's reply.
 pub type Outcome = Result<Reply, WireError>;
 
 /// The result of applying a batch.
@@ -342,30 +344,29 @@ pub struct Applied {
     /// The net result of the batch: one per key, by table and key.
     pub changes: Vec<Change>,
     pub events: Vec<Event>,
-    /// One per command, in order: the inodes whose rows it has changed, made or removed. A name that comes
-    /// or goes changes its directory's row.
+    /// For each command, in order, the inodes whose rows it has changed, created or removed. Adding or removing a name
+    /// changes its directory's row.
     pub changed: Vec<Vec<InodeId>>,
 }
 
-/// A hint for the leader's workers, so that they act at once. Nothing depends on one arriving: what
-/// they say can be found again in the rows.
+/// A hint that lets the leader's workers act at once. Events may be lost, because the rows have the same information.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
-    /// Tell the replicas where the chunk ends: it was sealed, or cut.
+    /// The chunk was sealed or truncated. Tell the replicas where it ends.
     Sealed { chunk: ChunkId, epoch: Epoch, len: u32, replicas: Vec<NodeId> },
     /// Tell the replicas to delete it, up to `epoch`.
     ChunkDeleted { chunk: ChunkId, epoch: Epoch, replicas: Vec<NodeId> },
     /// Tell `node` to delete its replica, if its epoch is at most `epoch`.
     ReplicaDropped { chunk: ChunkId, epoch: Epoch, node: NodeId },
-    /// The chunk was sealed without `node`, whose replica goes once those that count are sealed on their disks.
+    /// The chunk was sealed without `node`. That replica is deleted once the counted ones are sealed on their disks.
     LeftOut { chunk: ChunkId, node: NodeId },
     /// A sealed chunk has more or fewer replicas than wanted.
     Attention(ChunkId),
     /// An inode waits in the reclaim queue.
     Orphaned(InodeId),
-    /// A nameless inode waits for word of who has it open.
+    /// An unlinked inode waits for the leader to decide which sessions have it open.
     Undecided(InodeId),
-    /// Some lock of the inode has gone: whoever waits may look again.
+    /// A lock on the inode was released, so waiters should check again.
     LocksReleased(InodeId),
     /// A session has ended and left a journal.
     JournalLeft,

@@ -1,4 +1,4 @@
-//! Exactly once: what a request was answered is remembered in the state until the client has it.
+//! Makes requests take effect exactly once. The state keeps each reply until the client acknowledges it.
 
 use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{ErrorKind, RequestId, WireError};
@@ -7,19 +7,18 @@ use crate::machine::tx::Tx;
 use crate::state::rows::{self, ReplyRow, SessionRow};
 use crate::state::view::Fault;
 
-/// Requests that a session may have without acknowledging the first of them. What fills it is a request that
-/// is not answered for long, or a client that never raises `acked_below`; the bound keeps it from filling the
-/// state with replies.
+/// The most requests that a session may have after its first unacknowledged one. A request that waits for long, or a
+/// client that never raises `acked_below`, would otherwise fill the state with replies.
 const UNACKED_MAX: u64 = 65_536;
 
 pub(crate) enum Request {
-    /// Not seen before: do it, then `remember`.
+    /// A new request. Perform it, and then call `remember`.
     New,
-    /// Already answered, or not to be done at all.
+    /// The request has a stored reply, or must not be performed.
     Answered(Result<OpReply, WireError>),
 }
 
-/// Looks a request up, and forgets the replies that its client says it has.
+/// Looks up a request, and deletes the replies that its client has acknowledged.
 pub(crate) fn admit(tx: &mut Tx<'_>, id: RequestId, acked_below: u64) -> Result<Request, Fault> {
     let refused = |kind, message: &str| Ok(Request::Answered(Err(WireError::new(kind, message))));
     let Some(mut session) = rows::session(tx.view(), id.session)? else {
@@ -38,13 +37,13 @@ pub(crate) fn admit(tx: &mut Tx<'_>, id: RequestId, acked_below: u64) -> Result<
         forget(tx, id, &mut session, acked_below)?;
     }
     if id.number - session.acked_below >= UNACKED_MAX {
-        // Not for good, and not remembered: one request that waits long must not cost what came behind it.
+        // This refusal is temporary and not stored, so that one slow request does not make later ones fail for good.
         return refused(ErrorKind::Unavailable, "the session has too many unacknowledged requests");
     }
     Ok(Request::New)
 }
 
-/// Remembers the answer, a refusal as well: a late duplicate must not do what the first was refused.
+/// Stores the reply, even a refusal, so that a late duplicate cannot succeed where the original was refused.
 pub(crate) fn remember(tx: &mut Tx<'_>, id: RequestId, outcome: &Result<OpReply, WireError>) -> Result<(), Fault> {
     // The request may have ended its own session.
     if tx.get(&SessionRow::key(id.session))?.is_none() {
@@ -199,13 +198,13 @@ mod tests {
             rig.apply(client(&rig, number, 1, mkdir(InodeId::ROOT, &format!("d{number}")))).unwrap();
         }
         rig.apply(client(&rig, 6, 4, mkdir(InodeId::ROOT, "d6"))).unwrap();
-        // Many numbers by an iterator, few one by one.
+        // A large range is scanned with an iterator, and a small one is looked up number by number.
         assert_eq!(rows::replies_below(&rig.state, rig.session, 0, 99).unwrap(), [4, 5, 6]);
         assert_eq!(rows::replies_below(&rig.state, rig.session, 3, 6).unwrap(), [4, 5]);
         let late = rig.apply(client(&rig, 2, 1, mkdir(InodeId::ROOT, "late")));
         assert_eq!(error(late), Some(ErrorKind::Malformed));
         assert_eq!(kind_of(rig.lookup(InodeId::ROOT, "late")), Some(ErrorKind::NotFound));
-        // Out of order but not acknowledged is in order.
+        // Unacknowledged requests may arrive out of order.
         assert!(rig.apply(client(&rig, 9, 4, mkdir(InodeId::ROOT, "d9"))).is_ok());
         assert!(rig.apply(client(&rig, 8, 4, mkdir(InodeId::ROOT, "d8"))).is_ok());
     }

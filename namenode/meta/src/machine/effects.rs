@@ -33,8 +33,8 @@ pub struct Effects<'a> {
     pub commits: &'a [FileCommit],
     /// The lock that the operation asks for.
     pub locks: Option<(InodeId, LockClaim)>,
-    /// The operation begins something that takes space on the namenodes. A sequence does not count, because removals
-    /// may follow its creates; the session gets no more inode numbers instead.
+    /// The operation begins something that takes space on the namenodes. A batch does not count, because removals may
+    /// follow its creates; the session gets no more inode numbers instead.
     pub grows: bool,
     /// Readers need the operation, so it is allowed in safe mode.
     pub is_for_readers: bool,

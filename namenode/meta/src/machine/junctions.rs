@@ -65,7 +65,7 @@ pub(crate) fn require_open(view: &dyn View, directory: InodeId) -> Result<(), Fa
     }
 }
 
-/// Precedes every operation, including each step of a sequence.
+/// Precedes every operation, including each step of a batch.
 pub(crate) fn admit(tx: &Tx<'_>, op: &Op) -> Result<(), Failure> {
     if !tx.has_transactions {
         return Ok(());

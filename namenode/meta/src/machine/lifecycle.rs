@@ -20,10 +20,10 @@ use crate::machine::{rules, stripes};
 use crate::state::rows::{self, ChunkState, DueRow, LifecycleRow};
 use crate::state::view::{Fault, View};
 
-/// Chunks in one command.
+/// The most chunks in one command.
 pub const REVIEWS_MAX: usize = 256;
 
-/// A batch of reviews ends when it has read so many files.
+/// A batch of reviews ends when it has read this many files.
 const FILES_MAX: usize = 65_536;
 
 /// Changes of a chunk within this time share a review.

@@ -38,7 +38,7 @@ pub(super) fn written(view: &dyn View, op: &Op) -> Result<Vec<InodeId>, Fault> {
     })
 }
 
-/// Precedes every operation, including each step of a sequence and of a replayed journal. Another writer's lease refuses
+/// Precedes every operation, including each step of a batch and of a replayed journal. Another writer's lease refuses
 /// the same writes as a lock.
 pub(crate) fn admit(
     tx: &mut Tx<'_>,
@@ -56,7 +56,7 @@ pub(crate) fn admit(
         return Ok(());
     }
     match qualifier {
-        // The copy is nameless, and takes a free name.
+        // The copy has no name yet, and takes a free one.
         Some(Qualifier::LockedCopy(_)) => {}
         // The leader has checked that version's protection already.
         Some(Qualifier::DeleteVersion { .. }) => {}

@@ -16,7 +16,7 @@ use crate::state::rows::mirror::{TrackedCountRow, TrackedRow};
 use crate::state::rows::{self, InodeRow};
 use crate::state::view::{Fault, View};
 
-/// Bounds a row. With so many changed inodes, every inode below the directory counts as changed.
+/// Bounds a row. With this many changed inodes, every inode below the directory counts as changed.
 const CHANGED_MAX: usize = 256;
 
 /// `Qualifier::TrackConflicts`.
@@ -57,7 +57,7 @@ pub(super) fn forget(tx: &mut Tx<'_>, directory: InodeId) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Precedes every operation, including each step of a sequence. It never refuses another client than the mirror.
+/// Precedes every operation, including each step of a batch. It never refuses any client but the mirror.
 pub(super) fn admit(tx: &mut Tx<'_>, session: SessionId, op: &Op) -> Result<(), Failure> {
     let sets = matches!(op, Op::SetAttr { .. } | Op::SetXattr { .. } | Op::RemoveXattr { .. });
     if !(sets || matches!(op, Op::UnlinkIf { .. } | Op::Rmdir { .. })) || count(tx)? == 0 {

@@ -1,7 +1,6 @@
-//! The operations, one file each: its checks, its changes, its tests.
+//! The operations. Each has one file with its checks, its changes and its tests.
 //!
-//! An operation may refuse at any point: what it has changed until then is taken back by the caller
-//! (`Tx::attempt`).
+//! An operation may refuse at any point, because the caller rolls back its changes (`Tx::attempt`).
 
 pub(crate) mod allocate;
 pub(crate) mod clone;

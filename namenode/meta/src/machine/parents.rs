@@ -1,9 +1,8 @@
-//! The parent index: in which directories a file has names. Unlike the link index it exists under all rules.
-//! `crate::machine::scope` needs it
-//! to decide about a request that names a file by its number.
+//! The parent index, which records the directories in which a file has names. Unlike the link index, it exists under
+//! all rules. `crate::machine::scope` needs it to decide about a request that names a file by its number.
 //!
-//! Only directories that a confined key has used are indexed, so other work pays nothing for it. A missing row can
-//! only cause a refusal. See CONSISTENCY.md, "Restricted keys".
+//! Only directories that a confined key has used are indexed, so other work pays nothing for it. A missing row can only
+//! cause a refusal. See CONSISTENCY.md, "Restricted keys".
 
 use dfs_proto::limits::READDIR_PAGE_MAX;
 use dfs_proto::{FileKind, InodeId, Name};
@@ -19,7 +18,7 @@ use crate::state::view::{Fault, View};
 /// Bounds a walk to the root. A path of `PATH_MAX` bytes has half as many directories.
 pub(crate) const DEPTH_MAX: usize = 4096;
 
-/// Entries that one command indexes besides those that it names.
+/// The most entries that one command indexes besides those that it names.
 const PAGE: usize = if cfg!(test) { 2 } else { 256 };
 
 /// `name` now leads to the entry's inode.

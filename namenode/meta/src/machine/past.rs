@@ -1,5 +1,5 @@
-//! The state as it was when a snapshot was taken: what has changed since from `Table::Past`, all else as it is. Why that is
-//! the same is told in CONSISTENCY.md, section 7.2.
+//! A view of the state at the time of a snapshot. Rows that have changed since come from their pre-images in
+//! `Table::Past`, and all others from the current state. CONSISTENCY.md, section 7.2, explains why that is correct.
 
 pub mod coverage;
 pub(crate) mod index;
@@ -16,22 +16,22 @@ use crate::state::view::{Fault, Table, View};
 
 pub use sweep::{Swept, needless};
 
-/// Rows that are put together at one time.
+/// The most rows that a scan assembles at a time.
 const PAGE: usize = if cfg!(test) { 3 } else { 1024 };
 
-/// Of tables that say nothing of the tree the rows are as they are now.
+/// The view of one snapshot. Tables that are not part of the directory tree show their current rows.
 pub struct Past<'v> {
     view: &'v dyn View,
     snapshot: SnapshotId,
-    /// The number that was given last.
+    /// The number of the last snapshot that was taken.
     last: SnapshotId,
-    /// So many more rows may be looked at in scans.
+    /// How many more rows the scans may examine.
     left: Cell<usize>,
     /// The rows in the first page of a scan. Each further page is longer, up to `PAGE`.
     first_page: usize,
 }
 
-/// Some rows in order, and from which key on the next ones are; `None` at the end.
+/// A page of rows in order, and the key at which the next page begins; `None` at the end.
 type Page = (BTreeMap<Vec<u8>, Vec<u8>>, Option<Vec<u8>>);
 
 impl<'v> Past<'v> {
@@ -56,7 +56,8 @@ impl<'v> Past<'v> {
         self.snapshot
     }
 
-    /// Ends scans when so many rows have been looked at, of which a snapshot may have none: `is_cut` tells.
+    /// Ends scans after they have examined this many rows, even if none of those is in the snapshot. `is_cut` reports
+    /// that.
     pub fn at_most(self, rows: usize) -> Past<'v> {
         self.left.set(rows);
         self
@@ -116,7 +117,8 @@ impl<'v> Past<'v> {
             if !self.look() {
                 return false;
             }
-            // What was noted for earlier snapshots is older; what was noted for the first one since is what it was.
+            // Pre-images for earlier snapshots are too old. The first one from this snapshot on has the row's value at
+            // that time.
             if snapshot < self.snapshot || known.as_deref() == Some(key) {
                 return true;
             }
@@ -150,7 +152,7 @@ impl View for Past<'_> {
             Some(PastRow(row)) => row,
             None => self.view.get(table, key)?,
         };
-        // Nothing in a snapshot leads to a file that had no name, and what there was of it beside this row is not noted.
+        // A snapshot has no path to a file that was unlinked, and the file's other rows have no pre-images.
         Ok(match row {
             Some(row) if table == Table::Inodes && !is_named(key, &row)? => None,
             row => row,
@@ -183,7 +185,8 @@ impl View for Past<'_> {
         Ok(())
     }
 
-    /// Reads the whole range first. Only what is being cut is read from behind, and a snapshot never is.
+    /// Reads the whole range first. That is acceptable because only truncations scan backwards, and a snapshot is never
+    /// truncated.
     fn scan_back(
         &self,
         table: Table,
@@ -204,10 +207,11 @@ impl View for Past<'_> {
     }
 }
 
-/// The snapshot in which an inode is looked at, and which inode that was; `None` of one as it is.
+/// For an inode number in a snapshot, the view of that snapshot and the original inode. `None` for an inode of the
+/// current tree.
 pub(crate) fn seen(view: &dyn View, inode: InodeId) -> Result<Option<(Past<'_>, InodeId)>, Failure> {
     match inode.snapshot() {
-        // Before there were snapshots such a number was none.
+        // Before the first snapshot, such a number has no special meaning.
         Some((snapshot, inode)) if rows::snapshots_row(view)?.is_some() => {
             let past = Past::open(view, snapshot)?;
             past.require_covered(inode)?;
@@ -217,7 +221,7 @@ pub(crate) fn seen(view: &dyn View, inode: InodeId) -> Result<Option<(Past<'_>, 
     }
 }
 
-/// Has `look` see an inode where it is: among the rows as they are, or as they were.
+/// Calls `look` with the view that contains the inode: the current rows, or those of a snapshot.
 pub(crate) fn within<T>(
     view: &dyn View,
     inode: InodeId,
@@ -229,8 +233,8 @@ pub(crate) fn within<T>(
     }
 }
 
-/// What was noted of a row for this snapshot or for the first one behind it, up to the last; `None` if nothing has changed
-/// since.
+/// The first pre-image of a row in this range of snapshots, which ends with the last one. `None` if the row has not
+/// changed since.
 pub fn noted(
     view: &dyn View,
     table: Table,
@@ -247,7 +251,7 @@ fn first_saved(
 ) -> Result<Option<PastRow>, Fault> {
     let from = key_for(since);
     if since == last {
-        // Mostly so, and quicker.
+        // This is the usual case, and a look-up is faster than a scan.
         return rows::get(view, &from);
     }
     let to = key_for(SnapshotId(last.0 + 1));
@@ -263,9 +267,9 @@ pub(crate) fn is_named(key: &[u8], row: &[u8]) -> Result<bool, Fault> {
     Ok(rows::decode::<InodeRow>(key, row)?.nlink > 0)
 }
 
-/// When an inode had a name.
+/// The snapshots in which an inode had a name.
 pub(crate) struct Named {
-    /// Up to which snapshot, since the one before it, it had one or had none; in order.
+    /// In order of snapshots: whether the inode had a name in this snapshot and in those since the previous entry.
     then: Vec<(SnapshotId, bool)>,
     now: bool,
 }
@@ -299,7 +303,7 @@ impl Named {
     }
 }
 
-/// What snapshots are found under, in the root directory.
+/// The name of the snapshots' directory in the root.
 pub(crate) fn directory_name() -> Result<Name, Fault> {
     Name::new(SnapshotId::DIRECTORY).map_err(|error| Fault(format!("invalid name for the snapshot directory: {error}")))
 }

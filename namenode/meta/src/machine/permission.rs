@@ -1,4 +1,4 @@
-//! Who may do what: the one place where mode bits and ACLs are looked at. The rules are Linux's.
+//! Permission checks, by Linux's rules. This is the only module that evaluates mode bits and ACLs.
 
 pub(crate) use dfs_proto::attr::mode_bits::{SET_GID, SET_UID, STICKY};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, WireError, XattrKinds};
@@ -11,17 +11,17 @@ use crate::state::view::{Fault, View};
 
 pub(crate) const READ: u8 = 4;
 pub(crate) const WRITE: u8 = 2;
-/// On a directory: to look names up in it.
+/// On a directory, the permission to look up names in it.
 pub(crate) const EXECUTE: u8 = 1;
 
 const GROUP_EXECUTE: u16 = 0o010;
 const GROUP_ALL: u16 = 0o070;
 pub(crate) const MODE_MASK: u16 = 0o7777;
 
-/// Whether `caller` has every access in `mask` (READ, WRITE, EXECUTE added up). Exactly one class of
-/// bits counts: the owner's for the owner, else the group's for members, else the others'. An ACL decides
-/// for all but the owner, unless the mode says that it gives nothing (Linux does not look at it then). Root
-/// may do all, but execute only what somebody may execute.
+/// Whether `caller` has every access in `mask`, which is a sum of `READ`, `WRITE` and `EXECUTE`. Exactly one class of
+/// bits applies: the owner's for the owner, else the group's for members, else the others'. An ACL decides for all but
+/// the owner, unless the mode's group bits are empty, in which case Linux ignores it. Root may do everything, but may
+/// execute only a file that some user may execute.
 pub(crate) fn allows(
     view: &dyn View,
     inode: InodeId,
@@ -72,7 +72,7 @@ pub(crate) fn require(
     }
 }
 
-/// Whether `caller` is root or owns it.
+/// Whether `caller` is root or the inode's owner.
 pub(crate) fn owns(row: &InodeRow, caller: &Caller) -> bool {
     caller.uid == 0 || caller.uid == row.uid
 }
@@ -85,7 +85,7 @@ pub(crate) fn require_owner(row: &InodeRow, caller: &Caller) -> Result<(), WireE
     }
 }
 
-/// To put a new name into a directory.
+/// Checks the permission to add a name to a directory.
 pub(crate) fn require_add(
     view: &dyn View,
     inode: InodeId,
@@ -95,7 +95,8 @@ pub(crate) fn require_add(
     require(view, inode, directory, caller, WRITE | EXECUTE)
 }
 
-/// To take the name of `victim` out of a directory. In a sticky one only the owner of either may.
+/// Checks the permission to remove the name of `victim` from a directory. In a sticky directory, the caller must own
+/// one of the two.
 pub(crate) fn require_remove(
     view: &dyn View,
     inode: InodeId,
@@ -110,7 +111,7 @@ pub(crate) fn require_remove(
     Ok(())
 }
 
-/// To read (READ) or change (WRITE) an extended attribute. Who may change an ACL is for `require_owner`.
+/// Checks the permission to `READ` or `WRITE` an extended attribute. `require_owner` checks changes of an ACL.
 pub(crate) fn require_xattr(
     view: &dyn View,
     inode: InodeId,
@@ -119,7 +120,7 @@ pub(crate) fn require_xattr(
     space: Namespace,
     access: u8,
 ) -> Result<(), Failure> {
-    // What may not be seen is not there.
+    // An attribute that the caller may not read is reported as absent.
     let refused = |why| match access & WRITE {
         0 => Err(refuse(ErrorKind::NoAttribute, "no such attribute")),
         _ => Err(refuse(ErrorKind::NotPermitted, why)),
@@ -132,7 +133,7 @@ pub(crate) fn require_xattr(
         Namespace::User if !matches!(row.kind(), FileKind::File | FileKind::Directory) => {
             refused("only regular files and directories can have `user` attributes")
         }
-        // Everybody may write to it: that must not mean that everybody marks it.
+        // Everyone may write to a sticky directory, but that must not let everyone set its attributes.
         Namespace::User
             if row.is_directory() && row.mode & STICKY != 0 && access & WRITE != 0 && !owns(row, caller) =>
         {
@@ -143,8 +144,8 @@ pub(crate) fn require_xattr(
     }
 }
 
-/// Group and mode of something new in `directory`. A setgid directory hands its group down, and the
-/// bit itself to directories; a file does not become setgid for a group its maker is not in.
+/// The group and the mode of a new inode in `directory`. A setgid directory passes on its group, and to subdirectories
+/// also the bit. A file does not become setgid for a group that its creator is not in.
 pub(crate) fn of_new(directory: &InodeRow, caller: &Caller, mode: u16, is_directory: bool) -> (u32, u16) {
     let mut mode = mode & MODE_MASK;
     if directory.mode & SET_GID == 0 {
@@ -158,8 +159,8 @@ pub(crate) fn of_new(directory: &InodeRow, caller: &Caller, mode: u16, is_direct
     (directory.gid, mode)
 }
 
-/// A mode after the file was written, truncated or given away: it no longer runs as its owner or, if
-/// its group may run it, as its group.
+/// The mode after a write, a truncation or a change of owner. It loses the setuid bit, and also the setgid bit if its
+/// group may execute it.
 pub(crate) fn without_set_id(mode: u16) -> u16 {
     let mode = mode & !SET_UID;
     if mode & GROUP_EXECUTE != 0 { mode & !SET_GID } else { mode }
@@ -203,7 +204,7 @@ mod tests {
 
     #[test]
     fn exactly_one_class_of_bits_counts() {
-        // mode, caller, mask, allowed; the file is 10:20's
+        // mode, caller, mask, allowed; the file belongs to 10:20
         let (owner, member, also, other) =
             (user(10, 99, &[]), user(11, 20, &[]), user(12, 99, &[5, 20]), user(13, 99, &[]));
         for (mode, caller, mask, allowed) in [

@@ -1,14 +1,13 @@
-//! What one session alone sees and changes, and who has to be asked before anybody else may: private directories, files
-//! with a journal, and the locks of files that are delegated.
+//! Finds the delegations that block a request: those of directories, of files with a journal, and of a file's locks.
 //!
-//! A directory that a session has made is private to it until it shares it (`Op::Share`) or ends. The session keeps a
-//! copy of everything in it, changes that copy without asking, and sends what it did later (`Op::Sequence`). So the
-//! rows here may be older than what its programs have seen, and nobody else may see them, nor change them. So it is with a
-//! file for which a session keeps a journal (`Op::BeginJournal`), and there also when the session has ended, until what is in
-//! the journal is in the file.
+//! A directory that a session creates can be delegated to it until it returns the delegation (`Op::Share`) or ends. The
+//! session keeps a copy of the directory's contents, changes that copy locally, and sends the changes later
+//! (`Op::Sequence`). The rows here may therefore be older than what its programs have seen, so no other session may
+//! read or change them. The same holds for a file for which a session keeps a journal (`Op::BeginJournal`), even after
+//! the session has ended, until the journal is replayed.
 //!
-//! An existing directory becomes private with `Op::Delegate`. Other sessions may know the numbers of its files, so each of
-//! them is delegated with a row of its own.
+//! `Op::Delegate` delegates an existing directory. Other sessions may know the numbers of its files, so each of them is
+//! delegated with a row of its own.
 
 use dfs_proto::msg::meta::{Answer, Op, Query};
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name, SessionId};
@@ -18,15 +17,16 @@ use crate::machine::tx::{Failure, refuse};
 use crate::state::rows::{self, Content, InodeRow};
 use crate::state::view::{Fault, View};
 
-/// What a request names.
+/// The inodes and names that a request uses.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Touched<'a> {
     pub inodes: Vec<InodeId>,
-    /// Names, by directory: the directory is touched, and what has the name.
+    /// Names with their directories. The request touches both the directory and the name's inode.
     pub names: Vec<(InodeId, &'a Name)>,
-    /// Files of which nothing but the bytes is touched. These are committed as they come, whoever sees the names.
+    /// Files of which only the data is touched. Data is committed as it arrives, even if another session has the
+    /// directory.
     pub bytes: Vec<InodeId>,
-    /// Files of which locks are looked at.
+    /// Files whose locks are used.
     pub locks: Vec<InodeId>,
 }
 
@@ -108,7 +108,7 @@ impl<'a> Touched<'a> {
     }
 }
 
-/// The directories and files among what is touched that a session other than this one has for itself, and which.
+/// The touched directories and files that are delegated to other sessions, each with its holder.
 pub fn in_the_way(
     view: &dyn View,
     session: SessionId,
@@ -139,7 +139,7 @@ pub fn in_the_way(
     Ok(found)
 }
 
-/// As `in_the_way`, for what an answer shows the attributes of.
+/// As `in_the_way`, for the inodes whose attributes an answer shows.
 pub fn shown(view: &dyn View, session: SessionId, answer: &Answer) -> Result<Vec<(InodeId, SessionId)>, Fault> {
     let Answer::Page(page) = answer else {
         return in_the_way(view, session, &Touched { inodes: reached(answer), ..Touched::default() });
@@ -165,7 +165,7 @@ pub fn reached(answer: &Answer) -> Vec<InodeId> {
     }
 }
 
-/// A refusal that is not remembered: the same request is put again when the inode is shared.
+/// A refusal that is not stored, because the same request is proposed again after the recall.
 pub(crate) fn refusal(inode: InodeId, session: SessionId) -> Failure {
     refuse(ErrorKind::Private, format!("session {session} has exclusive access to inode {inode}"))
 }
@@ -191,7 +191,7 @@ fn owned(
     row: &InodeRow,
 ) -> Result<Option<(InodeId, SessionId)>, Fault> {
     let Some(owner) = row.private().filter(|owner| *owner != session) else { return Ok(None) };
-    // What a session had for itself is everybody's when it has ended; the row need not say so.
+    // A delegation ends with its session, although the row may still name it.
     Ok(rows::session(view, owner)?.map(|_| (inode, owner)))
 }
 
@@ -211,7 +211,7 @@ pub fn held_by_another(
     }
 }
 
-/// The file, and the session that keeps a journal for it, or did and has ended, unless that is this one.
+/// The file and the session that has its journal, unless that is this session. The holder may have ended.
 pub fn has_journal_of_another(
     view: &dyn View,
     session: SessionId,

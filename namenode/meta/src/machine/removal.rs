@@ -10,7 +10,7 @@ use crate::machine::tx::{Failure, refuse};
 use crate::state::rows::{self, Content, DirIndexRow, RECLAIM_QUEUE, RemovalRow};
 use crate::state::view::{Fault, View};
 
-/// Entries in one `Body::Prune`. All other commands wait while it is applied.
+/// The most entries in one `Body::Prune`. All other commands wait while it is applied.
 pub const STEP_MAX: usize = if cfg!(test) { 4 } else { 512 };
 
 /// Entries that a pass keeps in memory for each level of the tree.

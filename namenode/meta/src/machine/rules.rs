@@ -1,8 +1,8 @@
-//! By which rules commands are applied.
+//! The version of the rules by which commands are applied.
 //!
-//! Namenodes apply the same entry of the log at different moments, and one that is started with a newer program may
-//! still have some to apply that others applied with the older. So what this program decides otherwise than one before
-//! it begins with an entry, `Body::SetRules`, and not with the program: see CONSISTENCY.md, section 11.4.
+//! Namenodes apply the same log entry at different times. One that restarts with a newer program may still have to
+//! apply entries that the others applied with the older program. A change of behaviour therefore begins with a log
+//! entry, `Body::SetRules`, and not with the program. See CONSISTENCY.md, section 11.4.
 
 use dfs_proto::release::PREVIOUS_RULES;
 use dfs_proto::{ErrorKind, codec};
@@ -14,16 +14,16 @@ use crate::state::rows::forming::FormedRow;
 use crate::state::rows::{self, Row, RulesRow};
 use crate::state::view::{Change, Fault, Table, View};
 
-/// The newest rules that this program knows. `dfs upgrade finalize` puts them in force. `STATE_VERSION`
-/// rises with them, because a snapshot brings an older program the row and not the entry.
+/// The newest rules that this program knows. `dfs upgrade finalize` puts them in force. `STATE_VERSION` rises with
+/// them, because a Raft snapshot gives an older program the row and not the entry.
 ///
-/// 1: a replacing rename leaves the name its place in listings; a range that is cloned or punched takes the file's
-/// capabilities away, as writing does; a truncation in pieces leaves access control lists to the last piece; a chunk whose
-/// nodes have all been taken out of service is refused with `TooFewNodes`, after which a client asks for another one.
+/// 1: A rename that replaces an entry keeps its place in listings. Cloning into a range or punching it removes the
+/// file's capabilities, as writing does. A truncation in pieces changes ACLs only with the last piece. A chunk whose
+/// datanodes have all left service is refused with `TooFewNodes`, after which the client asks for another one.
 ///
-/// 2: a commit sets a file's ctime to the time of the write; a sequence may end with a commit.
+/// 2: A commit sets a file's ctime to the time of the write. A batch may end with a commit.
 ///
-/// 3: stored replies contain no error texts; files have recorded content hashes; locks have fencing tokens.
+/// 3: Stored replies contain no error texts, files have recorded content hashes, and locks have fencing tokens.
 ///
 /// 4 and later: see CONSISTENCY.md, section 11.4.
 pub const NEWEST: u32 = 10;
@@ -34,7 +34,8 @@ pub const PREVIOUS: u32 = PREVIOUS_RULES;
 // Otherwise there would be nothing to finalize.
 const _: () = assert!(NEWEST > PREVIOUS_RULES);
 
-/// Rules 5 have so many of `Table::ALL`. Rules 6 have all, and later rules add none, because `Table` is a released enum.
+/// Rules 5 have this many of `Table::ALL`. Rules 6 have all, and later rules add none, because `Table` is a released
+/// enum.
 const TABLES_OF_RULES_5: usize = 43;
 
 /// The tables that exist under these rules. The others have no rows.
@@ -77,7 +78,7 @@ pub(crate) fn require(tx: &Tx<'_>, rules: u32) -> Result<(), Failure> {
 pub(crate) fn set(tx: &mut Tx<'_>, rules: u32) -> Result<Reply, Failure> {
     tx.config()?;
     if rules > NEWEST {
-        // Going on by other rules than the rest of the group would be damage.
+        // Continuing under other rules than the rest of the group would corrupt the state.
         return Err(Fault(format!(
             "the log requires rules version {rules}, but this dfs supports only {NEWEST}; upgrade it"
         ))

@@ -1,4 +1,4 @@
-//! Names in directories: the rows behind an entry, kept together.
+//! Adds, removes and changes directory entries, and keeps all the rows of an entry consistent.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::machine::{feed, links, parents, past, version_times};
 use crate::state::rows::{self, Content, DentryRow, DirIndexRow, InodeRow, RECLAIM_QUEUE, UNDECIDED};
 use crate::state::view::{Fault, View};
 
-/// An inode that a client may still name: not one that is being taken apart.
+/// The row of an inode that a client may still name, which excludes those that are being reclaimed.
 pub fn live_inode(view: &dyn View, inode: InodeId) -> Result<InodeRow, Failure> {
     match rows::inode(view, inode)? {
         Some(row) if row.orphan != Some(RECLAIM_QUEUE) => Ok(row),
@@ -33,13 +33,13 @@ pub(crate) fn entry(view: &dyn View, parent: InodeId, name: &Name) -> Result<Den
     rows::dentry(view, parent, name)?.ok_or_else(|| refuse(ErrorKind::NotFound, "no such file or directory"))
 }
 
-/// The inode behind an entry. That it is missing is damage.
+/// The inode of an entry. A missing one is a fault.
 pub(crate) fn named_inode(view: &dyn View, entry: &DentryRow) -> Result<InodeRow, Failure> {
     past::within(view, entry.inode, |view, inode| Ok(rows::inode(view, inode)?))?
         .ok_or_else(|| Fault(format!("a directory entry refers to inode {}, which does not exist", entry.inode)).into())
 }
 
-/// Adds an entry that is not there yet. A subdirectory's `..` counts as a link of the parent.
+/// Adds a new entry. A subdirectory's `..` counts as a link of the parent.
 pub(crate) fn insert(
     tx: &mut Tx<'_>,
     parent: InodeId,
@@ -57,7 +57,7 @@ pub(crate) fn insert(
     put_entry(tx, parent, name, DentryRow { inode, kind, cookie })
 }
 
-/// Takes an entry away.
+/// Removes an entry.
 pub(crate) fn remove(
     tx: &mut Tx<'_>,
     parent: InodeId,
@@ -71,7 +71,7 @@ pub(crate) fn remove(
     change_directory(tx, parent, now, |row, _| row.nlink -= u32::from(entry.kind == FileKind::Directory))
 }
 
-/// Lets an entry lead to another inode. It keeps its cookie, so a listing that is under way sees it once.
+/// Points an entry at another inode. It keeps its cookie, so a concurrent listing sees it once.
 pub(crate) fn redirect(
     tx: &mut Tx<'_>,
     parent: InodeId,
@@ -88,8 +88,8 @@ pub(crate) fn redirect(
     put_entry(tx, parent, name, DentryRow { cookie: old.cookie, ..*to })
 }
 
-/// Gives an entry of one directory another name there. It keeps its cookie: a listing that is under
-/// way sees it once, under the one name or the other.
+/// Renames an entry within its directory. It keeps its cookie, so a concurrent listing sees it once, under one of the
+/// two names.
 pub(crate) fn rename_within(
     tx: &mut Tx<'_>,
     parent: InodeId,
@@ -104,7 +104,7 @@ pub(crate) fn rename_within(
     put_entry(tx, parent, to, *entry)
 }
 
-/// So many entries were made in a directory and are gone again, which has changed it so often.
+/// Updates a directory as if `entries` entries had been created and removed again, in `changes` changes.
 pub(crate) fn pass(
     tx: &mut Tx<'_>,
     directory: InodeId,
@@ -117,13 +117,13 @@ pub(crate) fn pass(
     }
     change_directory(tx, directory, now, |row, next_cookie| {
         *next_cookie += u64::from(entries);
-        // One more is counted with the change itself.
+        // `change_directory` adds the last one.
         row.version += u64::from(changes - 1);
     })
 }
 
-/// A file (not a directory) has lost one of its names. With the last one it goes, unless somebody may have
-/// it open. Answers its attributes after that.
+/// Drops one link of an inode that is not a directory. After the last link the inode is deleted, unless a session may
+/// have it open. Returns its attributes afterwards.
 pub(crate) fn drop_link(
     tx: &mut Tx<'_>,
     inode: InodeId,
@@ -151,7 +151,7 @@ pub(crate) fn drop_link(
     Ok(attr)
 }
 
-/// Who holds an inode that has just lost its last name.
+/// The sessions that hold an inode which has just lost its last name.
 fn holders(
     view: &dyn View,
     client: &Client<'_>,
@@ -163,13 +163,13 @@ fn holders(
         holders.insert(client.session);
     }
     let Some(knowledge) = client.knowledge else { return Ok(holders) };
-    // The name may lead elsewhere by now, of which the leader did not ask who has it open.
+    // The name may refer to another inode by now, whose holders the leader did not check.
     let expected = knowledge.expected == Some(inode);
     if knowledge.undecided || !expected {
         holders.insert(UNDECIDED);
     }
     for session in knowledge.holders.iter().filter(|_| expected) {
-        // One that has ended meanwhile holds nothing.
+        // A session that has ended in the meantime holds nothing.
         if rows::session(view, *session)?.is_some() {
             holders.insert(*session);
         }
@@ -197,7 +197,7 @@ fn put_entry(tx: &mut Tx<'_>, parent: InodeId, name: &Name, entry: DentryRow) ->
     tx.put(DirIndexRow::key(parent, entry.cookie), &listed)
 }
 
-/// Changes the row of a directory whose entries have changed.
+/// Updates the row of a directory whose entries have changed.
 fn change_directory(
     tx: &mut Tx<'_>,
     directory: InodeId,

@@ -1,4 +1,5 @@
-//! One batch being applied: typed rows over an overlay, the totals, the events, and a way back.
+//! The transaction in which one batch of commands is applied: typed rows over an overlay, the totals, the events, and
+//! rollback.
 
 use std::collections::BTreeMap;
 
@@ -12,12 +13,12 @@ use crate::state::rows::links::LinkIndexRow;
 use crate::state::rows::{self, Config, InodeRow, Key, PastRow, Row, ScopedRow, SnapshotsRow, Totals, TrashRow};
 use crate::state::view::{Change, Fault, Mark, Overlay, Table, View};
 
-/// Why a command was not done.
+/// Why a command failed.
 #[derive(Debug)]
 pub enum Failure {
     /// The state is unreadable: applying stops.
     Fault(Fault),
-    /// The command is refused, and what it did so far is taken back.
+    /// The command is refused, and its changes so far are rolled back.
     Refused(WireError),
 }
 
@@ -80,16 +81,17 @@ pub struct Tx<'v> {
     pub requester: Option<NodeId>,
     /// The files that the operation writes for any user of that session, each with that user if it is known.
     pub writers: BTreeMap<InodeId, Option<u32>>,
-    /// These two as the rows have them.
+    /// The totals and the summary of snapshots as they are stored in the rows.
     stored: (Totals, Option<SnapshotsRow>),
-    /// Whether snapshots may lead to this inode, which was asked last by the same command.
+    /// Caches the last result of `was_named` within one command.
     was_named: Option<(InodeId, bool)>,
     events: Vec<Event>,
-    /// Which reserved numbers were used last: whose, and the first of them. Says only where to look first.
+    /// The session and the first number of the reserved range that was used last. It is only a hint for where to look
+    /// first.
     pub taken_from: Option<(SessionId, InodeId)>,
 }
 
-/// A moment to go back to.
+/// A point to which the transaction can roll back.
 pub(crate) struct SavePoint {
     mark: Mark,
     config: Option<Config>,
@@ -151,7 +153,8 @@ impl<'v> Tx<'v> {
         self.put_unnoted(key, row)
     }
 
-    /// `put` of what says the same as before, in other words: snapshots see the new ones.
+    /// As `put`, but saves no pre-image, so snapshots see the new value. Use it only if the new value means the same as
+    /// the old one.
     pub fn put_unnoted<R: Row>(&mut self, key: Key<R>, row: &R) -> Result<(), Fault> {
         let value = rows::encode(row)?;
         self.note_pending(&key, false);
@@ -159,7 +162,7 @@ impl<'v> Tx<'v> {
         Ok(())
     }
 
-    /// Deletes a row of a table of which there are no snapshots.
+    /// Deletes a row of a table that snapshots do not cover.
     pub fn delete<R: Row>(&mut self, key: Key<R>) {
         const { assert!(R::TABLE.past_code().is_none(), "`remove` notes for snapshots what it was") };
         self.note_pending(&key, true);
@@ -170,7 +173,7 @@ impl<'v> Tx<'v> {
     pub fn remove<R: Row>(&mut self, key: Key<R>) -> Result<(), Fault> {
         self.note_past(&key)?;
         feed::note_row(self, R::TABLE, key.bytes())?;
-        // What came after the last snapshot, and goes again, need not be known not to have been there.
+        // A row that was created after the last snapshot and is removed again needs no record of its absence.
         if let Some(row) = self.snapshots.filter(|row| row.newest == row.last && R::TABLE.past_code().is_some()) {
             let past = PastRow::key(R::TABLE, key.bytes(), row.last);
             if self.get(&past)? == Some(PastRow(None)) {
@@ -189,12 +192,12 @@ impl<'v> Tx<'v> {
         }
     }
 
-    /// To be called before a row changes: if it does for the first time since the last snapshot, notes what it was. Answers
-    /// whether there was one that now only snapshots have.
+    /// Call it before a row changes. On the first change since the last snapshot, it saves the row's pre-image. Returns
+    /// whether it has saved an existing row, which only snapshots have from now on.
     pub fn note_past<R: Row>(&mut self, key: &Key<R>) -> Result<bool, Fault> {
         let about = self.snapshots.filter(|row| row.count > 0 && R::TABLE.past_code().is_some());
         let Some(SnapshotsRow { newest, last, .. }) = about else { return Ok(false) };
-        // Nothing in a snapshot leads to what belongs to others.
+        // No snapshot has a path to the rows of an inode that had no name.
         if R::TABLE != Table::Inodes && !self.was_named((newest, last), rows::owner(R::TABLE, key.bytes())?)? {
             return Ok(false);
         }
@@ -208,8 +211,8 @@ impl<'v> Tx<'v> {
         Ok(was)
     }
 
-    /// Whether an inode had a name when the newest snapshot was taken, or existed then and had one at an earlier one that is
-    /// still there.
+    /// Whether an inode had a name when the newest snapshot was taken, or existed then and had a name in an earlier
+    /// snapshot that still exists.
     fn was_named(&mut self, (newest, last): (SnapshotId, SnapshotId), inode: InodeId) -> Result<bool, Fault> {
         if let Some((_, known)) = self.was_named.filter(|(of, _)| *of == inode) {
             return Ok(known);
@@ -235,12 +238,12 @@ impl<'v> Tx<'v> {
         self.events.push(event);
     }
 
-    /// The configuration, of a cluster that exists.
+    /// The configuration. Fails before genesis.
     pub fn config(&self) -> Result<Config, Failure> {
         self.config.ok_or_else(|| refuse(ErrorKind::Unavailable, "the cluster has not been initialised"))
     }
 
-    /// Does `work` wholly or not at all.
+    /// Runs `work`, and rolls back its changes if it is refused.
     pub fn attempt<T>(
         &mut self,
         work: impl FnOnce(&mut Tx<'v>) -> Result<T, Failure>,
@@ -256,7 +259,7 @@ impl<'v> Tx<'v> {
         }
     }
 
-    /// The command stands: there is no way back behind this moment. Returns the inodes whose rows it wrote.
+    /// Makes the command's changes final, so that they cannot be rolled back. Returns the inodes whose rows it wrote.
     pub fn keep(&mut self) -> Vec<InodeId> {
         let mut changed: Vec<_> = self.rows.written(Table::Inodes).filter_map(InodeRow::inode_of_key).collect();
         changed.sort_unstable();

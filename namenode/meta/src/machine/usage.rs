@@ -1,5 +1,5 @@
-//! Keeps the tables of storage in step: extents, which files use a chunk, what of it snapshots keep, and how many of its
-//! bytes live.
+//! Keeps the storage tables consistent: the extents, the files that use each chunk, the bytes that snapshots keep, and
+//! each chunk's live bytes.
 
 use std::collections::BTreeMap;
 
@@ -13,14 +13,14 @@ use crate::state::extents;
 use crate::state::rows::{self, ChunkFileRow, ChunkRow, ExtentRow, FileSpan, KeptRow};
 use crate::state::view::{Fault, View};
 
-/// Extents in one piece. Few in tests, so that small files already take several commands.
+/// The most extents that one command handles. It is small in tests, so that small files already take several commands.
 pub(crate) const PIECE_EXTENTS_MAX: usize = if cfg!(test) { 5 } else { RANGE_EXTENTS_MAX };
 
-/// A look for one extent costs as much as so many rows of a look for all of them.
+/// Looking up one extent costs as much as scanning this many rows.
 const LOOKED_UP_AT_ONCE: usize = 4;
 
-/// Bytes of chunks that files began or ceased to use during one command. The extent rows are changed
-/// at once; the chunks' rows when all is known, in [`Usage::settle`].
+/// The bytes of chunks that files began or ceased to use during one command. The extent rows change at once, and the
+/// chunks' rows at the end, in [`Usage::settle`].
 #[derive(Default)]
 pub struct Usage {
     users: BTreeMap<(ChunkId, User), Delta>,
@@ -28,24 +28,24 @@ pub struct Usage {
     losses: BTreeMap<InodeId, Loss>,
 }
 
-/// Who has bytes of a chunk.
+/// A user of a chunk's bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum User {
     File(InodeId),
-    /// Files as they were, which have other bytes now or are gone.
+    /// Earlier versions of files that have since been overwritten or deleted.
     Snapshots,
 }
 
 #[derive(Default)]
 struct Delta {
     bytes: i64,
-    /// Of the file, where it began to use bytes: the chunk gets at least so many copies.
+    /// The replication of a file that began to use the chunk. The chunk's target is raised to at least this.
     replication: u8,
 }
 
 impl Usage {
-    /// Writes `new` over what the file has, and answers by how many bytes the mapped part grew.
-    /// `empty` says that the file has no extent at all, which spares the look.
+    /// Writes `new` over the file's extents, and returns the growth of its mapped bytes. `empty` says that the file has
+    /// no extents, which saves the look-up.
     pub fn write(
         &mut self,
         tx: &mut Tx<'_>,
@@ -62,8 +62,8 @@ impl Usage {
         self.rewrite(tx, file.inode, replication, &touching, &after)
     }
 
-    /// `write` of many, which are in order and do not overlap. What the file has there is looked up at one go, unless
-    /// it is much more than what is written.
+    /// As `write`, for many extents that are sorted and do not overlap. It loads the file's extents in that range with
+    /// one scan, unless they far outnumber the new ones.
     pub fn write_all(
         &mut self,
         tx: &mut Tx<'_>,
@@ -96,8 +96,8 @@ impl Usage {
         Ok(grown)
     }
 
-    /// Cuts the file's extents from its end down to `size_bytes`, a piece of them if there are many. Answers by
-    /// how many bytes the mapped part grew (0 or less), and above which offset nothing is left.
+    /// Removes the file's extents from its end down to `size_bytes`, or only some of them if there are many. Returns
+    /// the growth of the mapped bytes, which is 0 or less, and the offset above which nothing is left.
     pub fn cut(&mut self, tx: &mut Tx<'_>, file: FileSpan, size_bytes: u64) -> Result<(i64, u64), Fault> {
         let mut behind = Vec::new();
         let mut end = size_bytes;
@@ -114,15 +114,15 @@ impl Usage {
         Ok((self.rewrite(tx, file.inode, 0, &behind, &after)?, end))
     }
 
-    /// Takes the range's bytes out of the file's map, a piece of them if they are in many extents. Answers by how
-    /// many bytes the mapped part grew (0 or less), and up to where the range is empty.
+    /// Unmaps a range of the file, or only a part of it if it has many extents. Returns the growth of the mapped bytes,
+    /// which is 0 or less, and the offset up to which the range is now empty.
     pub fn punch(&mut self, tx: &mut Tx<'_>, file: FileSpan, start: u64, end: u64) -> Result<(i64, u64), Fault> {
         let (found, done_to) = in_range(tx.view(), file, start, end)?;
         let after = extents::punch(&found, start, done_to);
         Ok((self.rewrite(tx, file.inode, 0, &found, &after)?, done_to))
     }
 
-    /// Takes away the first extents of the file, at most `limit`. Answers how many, and how many bytes they mapped.
+    /// Removes the first extents of the file, at most `limit`. Returns their number, and the bytes that they mapped.
     pub fn take(&mut self, tx: &mut Tx<'_>, file: FileSpan, limit: usize) -> Result<(usize, u64), Fault> {
         let mut found = Vec::new();
         if limit > 0 {
@@ -135,7 +135,7 @@ impl Usage {
         Ok((found.len(), extents::mapped_bytes(&found)))
     }
 
-    /// Lets an extent name the same bytes elsewhere: for snapshots as well, and no other extent changes.
+    /// Points an extent at the same bytes in another chunk. Snapshots see the change too, and no other extent changes.
     pub fn relocate(
         &mut self,
         tx: &mut Tx<'_>,
@@ -157,7 +157,7 @@ impl Usage {
         self.losses.clear();
     }
 
-    /// Snapshots no longer need what an extent was.
+    /// Releases the bytes of an extent's pre-image, which no snapshot needs any more.
     pub fn forget(&mut self, past: &ExtentRow) {
         self.users.entry((past.chunk, User::Snapshots)).or_default().bytes -= i64::from(past.len);
     }
@@ -235,12 +235,12 @@ impl Usage {
     }
 }
 
-/// The extents of a stretch of a file, by where they end: as the rows have them.
+/// The extents in a range of a file, keyed by their ends as in the rows.
 #[derive(Default)]
 struct Stretch(BTreeMap<u64, Extent>);
 
 impl Stretch {
-    /// All that overlap or touch `[start, end]`; `None` if they are more than `max`.
+    /// Loads the extents that overlap or adjoin `[start, end]`; `None` if there are more than `max`.
     fn load(view: &dyn View, file: FileSpan, start: u64, end: u64, max: usize) -> Result<Option<Stretch>, Fault> {
         let mut found = BTreeMap::new();
         // One byte earlier, so that the extent that ends exactly at `start` is among them.
@@ -267,8 +267,8 @@ impl Stretch {
     }
 }
 
-/// The extents that overlap `[start, end)`, whole, a piece of them if there are many; and up to where these
-/// are all.
+/// The unclipped extents that overlap `[start, end)`, or only the first ones if there are many. Also returns the offset
+/// up to which the list is complete.
 pub(crate) fn in_range(view: &dyn View, file: FileSpan, start: u64, end: u64) -> Result<(Vec<Extent>, u64), Fault> {
     let mut found = Vec::new();
     let mut complete_to = end;
@@ -288,7 +288,7 @@ pub(crate) fn in_range(view: &dyn View, file: FileSpan, start: u64, end: u64) ->
     Ok((found, complete_to))
 }
 
-/// Keeps the row that says how much of the chunk the file uses.
+/// Updates the row with the bytes of the chunk that the file uses.
 fn count_file(tx: &mut Tx<'_>, chunk: ChunkId, inode: InodeId, bytes: i64) -> Result<(), Fault> {
     if bytes == 0 {
         return Ok(());
@@ -301,7 +301,7 @@ fn count_file(tx: &mut Tx<'_>, chunk: ChunkId, inode: InodeId, bytes: i64) -> Re
     Ok(())
 }
 
-/// Keeps the row that says how much of the chunk only snapshots have.
+/// Updates the row with the bytes of the chunk that only snapshots use.
 fn count_kept(tx: &mut Tx<'_>, chunk: ChunkId, bytes: i64) -> Result<(), Fault> {
     if bytes == 0 {
         return Ok(());
@@ -319,7 +319,7 @@ fn count_kept(tx: &mut Tx<'_>, chunk: ChunkId, bytes: i64) -> Result<(), Fault> 
     Ok(())
 }
 
-/// A counter after a change. One that would go below zero has been kept wrongly: damage.
+/// Adds `by` to a counter. A negative result means that the counter was wrong, and is a fault.
 pub(crate) fn shifted(counter: u64, by: i64, what: &str) -> Result<u64, Fault> {
     counter.checked_add_signed(by).ok_or_else(|| Fault(format!("{what}: {counter} cannot change by {by}")))
 }
@@ -333,7 +333,7 @@ mod tests {
 
     const CHUNK_BYTES: u32 = 1000;
 
-    /// At the same place in the chunk as in the file: neighbours in one chunk are joined.
+    /// An extent with the same offset in the chunk as in the file, so that neighbours in one chunk are merged.
     fn extent(chunks: &[ChunkId], (chunk, start, len): (usize, u32, u32)) -> Extent {
         Extent { file_offset: start.into(), chunk: chunks[chunk], chunk_offset: start, len }
     }

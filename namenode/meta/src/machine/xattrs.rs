@@ -1,4 +1,5 @@
-//! Keeps the table of extended attributes and the kinds in the inode's row in step; and what the namespaces are.
+//! The namespaces of extended attributes, and the updates that keep their table consistent with the kinds in the
+//! inode's row.
 
 use dfs_proto::limits::{XATTR_LIST_MAX, XATTR_OVERHEAD, XATTRS_MAX};
 use dfs_proto::xattr::{ACCESS_ACL, CAPABILITY, DEFAULT_ACL};
@@ -29,16 +30,16 @@ pub(crate) fn inherit_acl(
     Ok(())
 }
 
-/// What the name of an attribute begins with decides who may see and change it.
+/// The prefix of an attribute's name, which decides who may read and change it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Namespace {
-    /// Of files and directories, guarded by their permission bits.
+    /// For files and directories. Their permission bits apply.
     User,
-    /// Root's alone.
+    /// Only root may read or write.
     Trusted,
-    /// Everybody reads, root writes.
+    /// Any user may read, and only root may write.
     Security,
-    /// The owner's, with a meaning of their own.
+    /// An ACL, which the owner may change.
     Acl(Which),
 }
 
@@ -63,7 +64,7 @@ impl Namespace {
     }
 }
 
-/// Writes an attribute. The row of the inode is the caller's to write.
+/// Writes an attribute. The caller writes the inode's row.
 pub(crate) fn put(
     tx: &mut Tx<'_>,
     inode: InodeId,
@@ -75,7 +76,7 @@ pub(crate) fn put(
     tx.put(XattrRow::key(inode, name), &XattrRow { value })
 }
 
-/// Takes an attribute away, if it is there. The row of the inode is the caller's to write.
+/// Removes an attribute, if it exists. The caller writes the inode's row.
 pub(crate) fn remove(tx: &mut Tx<'_>, inode: InodeId, row: &mut InodeRow, name: &XattrName) -> Result<(), Fault> {
     tx.remove(XattrRow::key(inode, name))?;
     let mut others_left = false;
@@ -91,7 +92,7 @@ pub(crate) fn remove(tx: &mut Tx<'_>, inode: InodeId, row: &mut InodeRow, name: 
     Ok(())
 }
 
-/// Sets one of the inode's ACLs, or takes it away.
+/// Sets or removes one of the inode's ACLs.
 pub(crate) fn put_acl(
     tx: &mut Tx<'_>,
     inode: InodeId,
@@ -111,7 +112,7 @@ pub(crate) fn put_acl(
     }
 }
 
-/// After a chmod: the access ACL follows the mode.
+/// Updates the access ACL after a `chmod`.
 pub(crate) fn follow_mode(tx: &mut Tx<'_>, inode: InodeId, row: &mut InodeRow) -> Result<(), Fault> {
     if !row.xattrs.contains(XattrKinds::ACCESS_ACL) {
         return Ok(());
@@ -120,7 +121,7 @@ pub(crate) fn follow_mode(tx: &mut Tx<'_>, inode: InodeId, row: &mut InodeRow) -
     put_acl(tx, inode, row, Which::Access, Some(&acl))
 }
 
-/// What was written, cut or given away no longer runs with more rights than its runner's, whoever did it.
+/// Removes a file's capabilities after a write, a truncation or a change of owner, whichever user made it.
 pub(crate) fn drop_capability(tx: &mut Tx<'_>, inode: InodeId, row: &mut InodeRow) -> Result<(), Fault> {
     if !row.xattrs.contains(XattrKinds::CAPABILITY) {
         return Ok(());
@@ -129,7 +130,7 @@ pub(crate) fn drop_capability(tx: &mut Tx<'_>, inode: InodeId, row: &mut InodeRo
     remove(tx, inode, row, &name)
 }
 
-/// Takes away the first attributes of an inode that goes, at most `limit`; answers how many.
+/// Deletes the first attributes of an inode that is being deleted, at most `limit`. Returns how many.
 pub(crate) fn take(tx: &mut Tx<'_>, inode: InodeId, row: &InodeRow, limit: usize) -> Result<usize, Fault> {
     let names = first_names(tx.view(), inode, row, limit)?;
     for name in &names {
@@ -155,7 +156,7 @@ pub(crate) fn first_names(
     Ok(names)
 }
 
-/// Whether the inode has room for this attribute in the place of its older value.
+/// Checks that the inode has room for this attribute in place of its old value.
 pub(crate) fn require_room(
     view: &dyn View,
     inode: InodeId,
@@ -179,7 +180,7 @@ pub(crate) fn require_room(
     }
 }
 
-/// What an inode's attributes add up to.
+/// The total size of an inode's attributes.
 #[derive(Default)]
 pub(crate) struct Size {
     list_bytes: usize,

@@ -1,7 +1,7 @@
-//! POSIX access control lists: their binary form, what they permit, and how they and the mode follow each other.
+//! POSIX access control lists: their binary form, what they permit, and how they stay consistent with the mode.
 //!
-//! The rules are Linux's to the letter, because the kernel of a mount decides by the same lists: where the two
-//! differed, one of them would refuse what the other promised.
+//! The rules are exactly those of Linux, because a mount's kernel evaluates the same ACLs. If the two differed, one
+//! would refuse what the other had allowed.
 
 pub mod access;
 pub mod guest;
@@ -13,14 +13,14 @@ use dfs_proto::{Caller, ErrorKind, InodeId, WireError, XattrName, XattrValue};
 use crate::state::rows::{self, InodeRow};
 use crate::state::view::{Fault, View};
 
-/// In front of the entries, little-endian as everything in the binary form.
+/// The version that precedes the entries. Like all numbers in the binary form, it is little-endian.
 const VERSION: u32 = 2;
 const HEADER_LEN: usize = 4;
 const ENTRY_LEN: usize = 8;
-/// The id of entries that name nobody.
+/// The ID in entries that name no user or group.
 const NO_ID: u32 = u32::MAX;
 
-/// A list that is valid: in order, and with a mask if it names anybody.
+/// A valid ACL. Its entries are in order, and it has a mask if it names any user or group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Acl {
     entries: Vec<Entry>,
@@ -33,23 +33,24 @@ struct Entry {
     rights: u8,
 }
 
-/// Whom an entry is about. Lists are ordered like this, named users and groups in any order.
+/// The tag of an entry. Entries are sorted in this order; named users and named groups may be in any order among
+/// themselves.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Who {
     Owner,
     User(u32),
     OwningGroup,
     Group(u32),
-    /// The most that named users and all groups get.
+    /// The upper limit on the rights of named users and of all groups.
     Mask,
     Others,
 }
 
-/// Which of the two lists of an inode.
+/// One of the two ACLs of an inode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Which {
     Access,
-    /// What is made in the directory gets it.
+    /// The ACL that new entries of a directory inherit.
     Default,
 }
 
@@ -64,7 +65,7 @@ impl Which {
 }
 
 impl Acl {
-    /// Reads the binary form; `None` if it has no entries, which asks for the list to be removed.
+    /// Parses the binary form. Returns `None` if it has no entries, which is a request to remove the ACL.
     pub fn parse(bytes: &[u8]) -> Result<Option<Acl>, WireError> {
         if bytes.len() > ACL_MAX {
             return Err(WireError::new(ErrorKind::TooBig, format!("the ACL exceeds the limit of {ACL_MAX} bytes")));
@@ -106,19 +107,19 @@ impl Acl {
         XattrValue::new(bytes).map_err(|bad| Fault(bad.to_string()))
     }
 
-    /// It says no more than a mode can.
+    /// Whether a mode alone can express this ACL.
     pub fn is_minimal(&self) -> bool {
         self.entries.iter().all(|entry| matches!(entry.who, Who::Owner | Who::OwningGroup | Who::Others))
     }
 
-    /// The nine bits that stand for it in the mode. The bits of the group are those of the mask, if there is one.
+    /// The nine permission bits that represent it in the mode. The group bits are those of the mask, if there is one.
     pub fn mode(&self) -> u16 {
         [self.of(Who::Owner), self.group_class(), self.of(Who::Others)]
             .iter()
             .fold(0, |mode, rights| mode << 3 | u16::from(*rights))
     }
 
-    /// After a chmod.
+    /// The ACL after a `chmod`.
     #[must_use]
     pub fn with_mode(&self, mode: u16) -> Acl {
         let group = if self.has_mask() { Who::Mask } else { Who::OwningGroup };
@@ -132,8 +133,8 @@ impl Acl {
         Acl { entries: entries.collect() }
     }
 
-    /// What something new gets that is made with `mode` under this default list: the mode, and the list if the mode
-    /// does not say it all. What the maker left out of the mode is taken away; the umask is not looked at.
+    /// The mode and the ACL of an inode that is created with `mode` under this default ACL. The ACL is `None` if the
+    /// mode expresses it. Rights that `mode` lacks are removed, and the umask is ignored.
     pub fn inherited(&self, mode: u16) -> (u16, Option<Acl>) {
         let acl = self.with_mode(mode & self.mode());
         let mode = mode & !0o777 | acl.mode();
@@ -147,7 +148,8 @@ impl Acl {
         if let Some(named) = self.entries.iter().find(|entry| entry.who == Who::User(caller.uid)) {
             return masked(named.rights);
         }
-        // Whoever is in one of the groups gets what one of these gives, and never what others get.
+        // A member of any listed group needs one entry that grants the rights, and never falls back to the entry for
+        // others.
         let mut is_member = false;
         for entry in &self.entries {
             let member = match entry.who {
@@ -185,14 +187,14 @@ impl Acl {
     }
 }
 
-/// One of an inode's lists, whose kinds say that it is there. That it is missing or not valid is damage.
+/// Reads an ACL that the inode's `XattrKinds` say exists. A missing or invalid one is a fault.
 pub(crate) fn stored(view: &dyn View, inode: InodeId, which: Which) -> Result<Acl, Fault> {
     let row = rows::xattr(view, inode, &which.name()?)?;
     let acl = row.as_ref().and_then(|row| Acl::parse(row.value.as_bytes()).ok().flatten());
     acl.ok_or_else(|| Fault(format!("the ACL ({which:?}) of inode {inode} is missing or invalid")))
 }
 
-/// What `fsck` finds wrong with a list that an inode has.
+/// What `fsck` finds wrong with one of an inode's ACLs.
 pub(crate) fn problem(row: &InodeRow, which: Which, value: &XattrValue) -> Option<String> {
     let Ok(Some(acl)) = Acl::parse(value.as_bytes()) else { return Some(format!("invalid ACL ({which:?})")) };
     match which {
@@ -224,7 +226,8 @@ fn parse_entry(bytes: &[u8; ENTRY_LEN]) -> Option<Entry> {
     (rights <= 7 && rights_high == 0).then_some(Entry { who, rights })
 }
 
-/// Owner, users, owning group, groups, mask, others: each part where it belongs, and those that must be there are.
+/// Whether the entries are in the order owner, users, owning group, groups, mask, others, and include the required
+/// ones.
 fn is_ordered(entries: &[Entry]) -> bool {
     let rank = |entry: &Entry| match entry.who {
         Who::Owner => 0,

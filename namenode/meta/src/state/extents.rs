@@ -1,20 +1,20 @@
-//! Which extents a file has after a write or a cut: pure lists, no rows.
+//! Computes the extents of a file after a write or a truncation. It works on plain lists, and reads no rows.
 
 use std::collections::BTreeMap;
 
 use dfs_proto::Extent;
 
-/// Extents of one file that do not overlap: of two that did, the later one is whole.
+/// Non-overlapping extents of one file. A new extent replaces the parts of older ones that it overlaps.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
 pub struct ExtentSet {
     by_offset: BTreeMap<u64, Extent>,
 }
 
 impl ExtentSet {
-    /// Takes an extent in place of whatever it overlaps.
+    /// Inserts an extent, replacing whatever it overlaps.
     pub fn put(&mut self, mut new: Extent) {
         let (start, end) = (new.file_offset, new.file_end());
-        // From the last that starts below the new one's end backwards, as long as they reach into it.
+        // Go backwards from the last extent that starts before the new one's end, for as long as they overlap it.
         while let Some((&offset, &old)) = self.by_offset.range(..end).next_back() {
             if old.file_end() <= start {
                 break;
@@ -28,7 +28,7 @@ impl ExtentSet {
                 break;
             }
         }
-        // Streams arrive in many short extents that are one.
+        // Sequential writes arrive as many short extents that can be merged.
         if let Some((&offset, before)) = self.by_offset.range(..start).next_back()
             && before.continues_with(&new)
             && before.len.checked_add(new.len).is_some()
@@ -39,7 +39,7 @@ impl ExtentSet {
         self.by_offset.insert(new.file_offset, new);
     }
 
-    /// What there is in `[start, end)`, in order, cut to it.
+    /// The extents in `[start, end)`, in order and clipped to that range.
     pub fn within(&self, start: u64, end: u64) -> impl Iterator<Item = Extent> {
         let first = self.by_offset.range(..=start).next_back().map_or(start, |(&first, _)| first);
         self.by_offset.range(first..end.max(first)).filter_map(move |(_, extent)| extent.clip(start, end))
@@ -71,9 +71,9 @@ impl FromIterator<Extent> for ExtentSet {
     }
 }
 
-/// What is left of `touching` when `new` is written over it, with `new`, in order. `touching` must be
-/// in order, without overlaps, and hold every extent of the file that overlaps `new` or meets it; the
-/// neighbours are there to be joined with it where they go on in the same chunk.
+/// The extents that result from writing `new` over `touching`, in order. `touching` must be sorted and without
+/// overlaps, and include every extent of the file that overlaps or adjoins `new`. The neighbours are merged with `new`
+/// if they are contiguous in the same chunk.
 pub(crate) fn replace(touching: &[Extent], new: &Extent) -> Vec<Extent> {
     let before = touching.iter().filter_map(|old| old.clip(0, new.file_offset));
     let behind = touching.iter().filter_map(|old| old.clip(new.file_end(), u64::MAX));
@@ -104,7 +104,7 @@ pub(crate) fn punch(extents: &[Extent], start: u64, end: u64) -> Vec<Extent> {
     extents.iter().flat_map(|extent| [extent.clip(0, start), extent.clip(end, u64::MAX)]).flatten().collect()
 }
 
-/// Joins neighbours that go on where the one before ends, in the file and in the chunk.
+/// Merges neighbours that are contiguous both in the file and in the chunk.
 pub fn coalesce(ordered: impl IntoIterator<Item = Extent>) -> Vec<Extent> {
     let mut joined: Vec<Extent> = Vec::new();
     for extent in ordered {
@@ -121,8 +121,7 @@ pub fn mapped_bytes(extents: &[Extent]) -> u64 {
     extents.iter().map(|extent| u64::from(extent.len)).sum()
 }
 
-/// Says what is wrong with the extent of a file that follows one that ends at `end`. `committed` is the length of its
-/// chunk, if that exists.
+/// Checks an extent that follows one which ends at `end`. `committed` is the length of its chunk, if that exists.
 pub(crate) fn check_next(extent: &Extent, end: u64, size_bytes: u64, committed: Option<u32>) -> Result<(), String> {
     if !extent.is_sound() {
         return Err(format!("{extent:?} is invalid"));
@@ -188,7 +187,7 @@ mod tests {
         }
     }
 
-    /// A whole file as a list of extents, kept by the functions above.
+    /// Writes to a file that is modelled as a list of extents, with the functions above.
     fn write(file: &mut Vec<Extent>, new: Extent) {
         let touches = |old: &Extent| old.file_end() >= new.file_offset && old.file_offset <= new.file_end();
         let first =

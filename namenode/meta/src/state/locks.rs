@@ -1,12 +1,12 @@
-//! What a set of locks allows and becomes: conflicts, merging, splitting. Pure; nothing here knows rows.
+//! The conflicts, merging and splitting of advisory locks. These functions are pure, and read no rows.
 //!
-//! The rules are those of `fcntl` on Linux: an owner's locks never conflict with each other, a new one
-//! replaces what that owner has locked in its range, and neighbours of one mode are one lock.
+//! The rules are those of `fcntl` on Linux. An owner's locks never conflict with each other, a new lock replaces that
+//! owner's locks in its range, and adjacent locks of the same mode merge.
 
 use dfs_proto::SessionId;
 use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
 
-/// Who holds a lock in the whole cluster.
+/// The cluster-wide identity of a lock's owner.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Holder {
     pub session: SessionId,
@@ -30,7 +30,7 @@ impl Held {
     }
 }
 
-/// Whether two claims cannot both stand.
+/// Whether two claims conflict.
 pub fn conflict(a: (Holder, &LockClaim), b: (Holder, &LockClaim)) -> bool {
     a.0 != b.0
         && a.1.owner.space == b.1.owner.space
@@ -38,7 +38,7 @@ pub fn conflict(a: (Holder, &LockClaim), b: (Holder, &LockClaim)) -> bool {
         && (a.1.mode == LockMode::Exclusive || b.1.mode == LockMode::Exclusive)
 }
 
-/// The locks that stand in the way of a claim.
+/// The locks that conflict with a claim.
 pub fn in_the_way<'a>(
     held: &'a [Held],
     session: SessionId,
@@ -51,12 +51,12 @@ pub fn in_the_way<'a>(
 /// A change of one owner's locks on one inode.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Change {
-    /// First bytes of the locks that go.
+    /// The first bytes of the locks to remove.
     pub removed: Vec<u64>,
     pub added: Vec<LockClaim>,
 }
 
-/// Puts a lock into an owner's own locks.
+/// Adds a lock to an owner's locks.
 pub fn lock(own: &[LockClaim], claim: LockClaim) -> Change {
     let mut grown = claim;
     let mut change = Change::default();
@@ -74,7 +74,7 @@ pub fn lock(own: &[LockClaim], claim: LockClaim) -> Change {
     change
 }
 
-/// Takes a range out of an owner's own locks.
+/// Removes a range from an owner's locks.
 pub fn unlock(own: &[LockClaim], range: LockRange) -> Change {
     let mut change = Change::default();
     for old in own.iter().filter(|old| old.range.overlaps(&range)) {
@@ -84,7 +84,7 @@ pub fn unlock(own: &[LockClaim], range: LockRange) -> Change {
     change
 }
 
-/// The parts of a lock that lie before and behind a range.
+/// The parts of a lock before and after a range.
 fn outside(old: &LockClaim, range: &LockRange) -> impl Iterator<Item = LockClaim> + use<> {
     let before = range.first.checked_sub(1).filter(|last| old.range.first <= *last);
     let before = before.map(|last| LockRange { first: old.range.first, last });
@@ -94,7 +94,7 @@ fn outside(old: &LockClaim, range: &LockRange) -> impl Iterator<Item = LockClaim
     before.into_iter().chain(behind).map(move |range| LockClaim { range, ..old })
 }
 
-/// Overlapping, or with nothing between them.
+/// Whether the ranges overlap or are adjacent.
 fn touches(a: &LockRange, b: &LockRange) -> bool {
     a.first <= b.last.saturating_add(1) && b.first <= a.last.saturating_add(1)
 }
@@ -107,7 +107,7 @@ mod tests {
 
     use super::*;
 
-    /// Bytes of the naive model; the last one stands for all behind it.
+    /// The number of bytes in the naive model. The last one stands for all later bytes.
     const BYTES: u64 = 12;
 
     fn claim(number: u64, first: u64, last: u64, mode: LockMode) -> LockClaim {
@@ -130,7 +130,7 @@ mod tests {
     }
 
     proptest! {
-        /// Each byte has a set of holders; ranges must say the same, in as few pieces as possible.
+        /// The model has a set of holders for each byte. The ranges must agree with it, in as few pieces as possible.
         #[test]
         fn ranges_say_of_each_byte_what_a_map_of_bytes_says(
             steps in proptest::collection::vec((0..3u64, 0..BYTES, 0..BYTES, 0..3u8), 1..60),

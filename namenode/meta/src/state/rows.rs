@@ -1,25 +1,25 @@
-//! The rows of each table, with types. Keys are big-endian numbers one after the other, so that byte
-//! order is number order; values go through the one codec.
+//! The typed rows of each table. Keys are concatenated big-endian numbers, so that their byte order is their numeric
+//! order. All values use the same codec.
 //!
 //! | table | key | row |
 //! |---|---|---|
 //! | `Inodes` | inode | [`InodeRow`] |
-//! | `Dentries` | parent, name bytes | [`DentryRow`]: finds a name |
+//! | `Dentries` | parent, name bytes | [`DentryRow`]: for look-ups by name |
 //! | `DirIndex` | parent, cookie | [`DirIndexRow`]: lists a directory in a stable order |
 //! | `Extents` | inode, *end* of the file range | [`ExtentRow`] |
 //! | `Chunks` | chunk | [`ChunkRow`] |
-//! | `ChunkFiles` | chunk, inode | [`ChunkFileRow`]: which files a chunk serves |
-//! | `NodeChunks` | node, shard (u16), chunk | [`NodeChunkRow`]: what a node keeps |
-//! | `NodeDigests` | node, shard (u16) | [`NodeDigestRow`]: what a node's report must add up to |
+//! | `ChunkFiles` | chunk, inode | [`ChunkFileRow`]: the files that use a chunk |
+//! | `NodeChunks` | node, shard (u16), chunk | [`NodeChunkRow`]: the replicas of a datanode |
+//! | `NodeDigests` | node, shard (u16) | [`NodeDigestRow`]: the digest that a datanode must report |
 //! | `Datanodes` | node | [`DatanodeRow`] |
 //! | `Sessions` | session | [`SessionRow`] |
 //! | `SessionChunks` | session, chunk | [`SessionChunkRow`]: open chunks |
 //! | `Replies` | session, request number | [`ReplyRow`] |
-//! | `Orphans` | session, inode | [`OrphanRow`]: held without a name; session 0 is the reclaim queue |
-//! | `Holders` | inode, session | [`HolderRow`]: `Orphans` the other way round, without the queue |
-//! | `Attention` | chunk | [`AttentionRow`]: sealed, replicas differ in number from the target |
+//! | `Orphans` | session, inode | [`OrphanRow`]: unlinked inodes that a session holds; session 0 is the reclaim queue |
+//! | `Holders` | inode, session | [`HolderRow`]: the reverse index of `Orphans`, without the queue |
+//! | `Attention` | chunk | [`AttentionRow`]: sealed chunks with more or fewer replicas than their target |
 //! | `Locks` | inode, session, space (u8), owner, first byte | [`LockRow`] |
-//! | `SessionLocks` | session, inode (or 0 for all) | [`SessionLocksRow`]: how many locks |
+//! | `SessionLocks` | session, inode (or 0 for all) | [`SessionLocksRow`]: the number of locks |
 //! | `Counters` | `config`, `keys`, `totals` | [`Config`], [`CapabilityKeys`], [`Totals`] |
 //! | `Counters` | `namenodes`, `balance`, `trash`, `snapshots` | [`NamenodeIds`], [`BalanceRow`], [`TrashRow`], [`SnapshotsRow`] |
 //! | `Counters` | `fencing` | [`FencingRow`] |
@@ -36,19 +36,19 @@
 //! | `Counters` | `setting/KEY` | [`SettingRow`]: a cluster setting |
 //! | `Counters` | `backups`, `safe_mode` | [`BackupsRow`], [`SafeModeRow`] |
 //! | `Xattrs` | inode, name bytes | [`XattrRow`]: an extended attribute |
-//! | `Duties` | node | [`DutyRow`]: of datanodes that do not simply serve; a removed one's stays for ever |
-//! | `SessionInodes` | session, first inode | [`SessionInodesRow`]: numbers that the session may give to what it makes |
-//! | `LostEnds` | chunk | [`LostEndRow`]: committed bytes behind the chunk's end, which was cut off |
-//! | `Compactions` | chunk | [`CompactionRow`]: what the chunk is, or was lately, gathered from |
+//! | `Duties` | node | [`DutyRow`]: the admin state of a datanode that is not serving; the row of a removed one stays forever |
+//! | `SessionInodes` | session, first inode | [`SessionInodesRow`]: inode numbers that the session has reserved |
+//! | `LostEnds` | chunk | [`LostEndRow`]: committed bytes that were lost from the end of the chunk |
+//! | `Compactions` | chunk | [`CompactionRow`]: the sources of the compaction that writes the chunk |
 //! | `Codings` | chunk | [`CodingRow`]: the erasure coding scheme that it wants, and its stripe |
 //! | `Stripes` | kind (u8), for a due chunk its scheme and inverted length, ID | [`StripeRow`], [`DueCodingRow`], [`ListedStripeRow`] |
 //! | `Counters` | `confirmed keys` | `ConfirmedKeys` |
 //! | `Counters` | `stripes` | [`StripeCountsRow`] |
-//! | `Journals` | inode | [`JournalRow`]: of a file that one session alone sees and changes |
+//! | `Journals` | inode | [`JournalRow`]: the delegation of a file, and its journal |
 //! | `Snapshots` | snapshot | [`SnapshotRow`]: its name |
-//! | `Past` | table (u8), a key of that, snapshot | [`PastRow`]: what that row was when the snapshot was taken |
+//! | `Past` | table (u8), a key of that table, snapshot | [`PastRow`]: a pre-image: that row's value when the snapshot was taken |
 //! | `PastIndex` | kind (u8); removal, or snapshot and a key of `Past` | [`IndexedFromRow`], [`RemovedSnapshotRow`], [`PastIndexRow`] |
-//! | `Kept` | chunk | [`KeptRow`]: how much of it only snapshots have |
+//! | `Kept` | chunk | [`KeptRow`]: the bytes of the chunk that only snapshots use |
 //! | `Retained` | chunk | [`RetainedRow`]: only backups need the chunk, or its spare replica |
 //! | `Hashes` | inode | [`HashesRow`]: recorded parts of the file's BLAKE3 tree |
 //! | `Leases` | inode | [`LeaseRow`]: the file's write lease and its fenced sessions |
@@ -76,9 +76,9 @@
 //! | `History`, `Counters` | kind (u8), then numbers; `retention clock` | The rows of [`protection`]: locks and holds |
 //! | `Counters` | `links`, `feed` | [`links::LinkIndexRow`], [`feed::FeedRow`] |
 //!
-//! Extents are keyed by their end because the first extent that reaches past an offset is then found
-//! by one forward seek. By their start it would take a backward seek, or a walk over everything that
-//! starts within one chunk's length before the offset.
+//! Extents are keyed by their end, so that one forward seek finds the first extent that reaches past an offset. If they
+//! were keyed by their start, that would take a backward seek, or a scan of all extents that start within one chunk's
+//! length before the offset.
 
 pub mod access;
 pub mod backups;
@@ -234,7 +234,7 @@ pub fn get<R: Row>(view: &dyn View, key: &Key<R>) -> Result<Option<R>, Fault> {
     }
 }
 
-/// Visits the rows with `start <= key < end` in order, with their keys' bytes, until `visit` says false.
+/// Visits the rows with `start <= key < end` in order, with their keys' bytes, until `visit` returns false.
 fn scan<R: Row>(
     view: &dyn View,
     start: &[u8],
@@ -273,7 +273,7 @@ fn collect_rows<R: Row, T, C: FromIterator<T>>(
     found.into_iter().collect()
 }
 
-/// Visits a whole table with its keys' bytes. For checks; everything else knows where to look.
+/// Visits a whole table, with the keys' bytes. Only checks need this; other code reads specific ranges.
 pub(crate) fn scan_all<R: Row>(view: &dyn View, visit: &mut dyn FnMut(&[u8], R)) -> Result<(), Fault> {
     scan_prefix::<R>(view, &[], &mut |key, row| {
         visit(key, row);
@@ -303,7 +303,7 @@ pub fn key_number<R: Row>(key: &[u8], at: usize) -> Result<u64, Fault> {
     number_at(R::TABLE, key, at)
 }
 
-/// The lowest key behind every key that begins with `prefix`.
+/// The lowest key that is greater than every key that begins with `prefix`.
 fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
@@ -312,16 +312,16 @@ fn prefix_end(prefix: &[u8]) -> Vec<u8> {
             return end;
         }
     }
-    // Nothing can be behind: longer than any key, whose longest is a parent and a name.
+    // The prefix has no successor, so use a key that is longer than the longest real one, which is a parent and a name.
     vec![u8::MAX; 8 + dfs_proto::limits::NAME_MAX + 1]
 }
 
-/// A row that does not decode is damage (or a newer version's): nothing may be concluded from it.
+/// A row that does not decode is damaged or from a newer version, so the result is a fault.
 pub fn decode<R: Row>(key: &[u8], bytes: &[u8]) -> Result<R, Fault> {
     codec::decode(bytes).map_err(|error| Fault(format!("{} row {key:02x?}: {error}", R::TABLE.name())))
 }
 
-/// The bytes of a row.
+/// Encodes a row.
 pub fn encode<R: Row>(row: &R) -> Result<Vec<u8>, Fault> {
     codec::encode(row).map_err(|error| Fault(format!("{} row: {error}", R::TABLE.name())))
 }
@@ -340,7 +340,7 @@ fn number_at(table: Table, key: &[u8], at: usize) -> Result<u64, Fault> {
     bytes.map(u64::from_be_bytes).ok_or_else(|| Fault(format!("{} key {key:02x?} is too short", table.name())))
 }
 
-/// The inode whose row it is, of a table of the tree.
+/// The inode to which a row belongs, for a table of the directory tree.
 pub(crate) fn owner(table: Table, key: &[u8]) -> Result<dfs_proto::InodeId, Fault> {
     number_at(table, key, 0).map(dfs_proto::InodeId)
 }

@@ -1,19 +1,20 @@
-//! How far apart the copies of a chunk are: what has one cause should not take two of them.
+//! Failure domains. The replicas of a chunk are spread so that one failure does not take two of them.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
-/// Where a datanode stands.
+/// The rack and the machine of a datanode.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Place {
-    /// What fails together, as an administrator calls it: mostly the machines at one switch or power strip. Nodes
-    /// without a name for it are in one rack.
+    /// The administrator's name for a failure domain, usually the machines on one switch or power strip. Datanodes
+    /// without a rack name count as one rack.
     pub rack: Arc<str>,
-    /// Where it is reached. `None`: on a machine of its own.
+    /// The machine's address. With `None`, the datanode counts as being on a machine of its own.
     pub machine: Option<IpAddr>,
 }
 
-/// How many others share a node's rack, and how many of these its machine. Less is better, the rack first.
+/// How many other datanodes share a datanode's rack, and how many of those share its machine. Lower is better, and the
+/// rack is compared first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default)]
 pub struct Crowd {
     in_rack: usize,
@@ -27,7 +28,7 @@ impl Crowd {
 }
 
 impl Place {
-    /// How crowded this place is beside the `others`.
+    /// Counts the `others` that share this place's rack and machine.
     pub fn crowd<'a>(&self, others: impl IntoIterator<Item = &'a Place>) -> Crowd {
         let mut crowd = Crowd::default();
         for other in others {

@@ -1,7 +1,7 @@
-//! The state as ordered tables of bytes: what `apply` reads, and the changes it answers with.
+//! The state as ordered tables of bytes, which `apply` reads, and the changes that it returns.
 //!
-//! Nothing in this crate writes: it reads through a [`View`] and returns [`Change`]s. The store
-//! implements `View` over RocksDB, tests and simulations over a [`MemoryView`].
+//! Nothing in this crate writes: it reads through a [`View`] and returns [`Change`]s. The store implements `View` over
+//! RocksDB, and tests and simulations use a [`MemoryView`].
 
 mod key;
 mod overlay;
@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use key::Key;
 pub use overlay::{Mark, Overlay};
 
-/// A table of the state; the store keeps each as a column family of its own. What the rows of each
-/// mean, and how their keys are built, is in [`crate::state::rows`].
+/// A table of the state. The store keeps each in its own column family. [`crate::state::rows`] describes their rows and
+/// keys.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum Table {
     /// The store's own rows (last applied index, membership, row version). Never read or written here.
@@ -118,8 +118,8 @@ impl Table {
         Table::Changes,
     ];
 
-    /// What `Past` calls a table that says what the tree is, and so what snapshots are of; `None` of all others. Never
-    /// changes. But for that of inodes their keys begin with the inode whose rows they are.
+    /// The table's code in the keys of `Past`, or `None` if it is not part of the directory tree and so not covered by
+    /// snapshots. The codes never change. The keys of these tables begin with the inode to which the row belongs.
     pub(crate) const fn past_code(self) -> Option<u8> {
         match self {
             Table::Inodes => Some(1),
@@ -189,8 +189,8 @@ impl Table {
     }
 }
 
-/// The state could not be read, or a row of it does not decode. Not an answer to anybody: the node
-/// that meets one must stop, because going on would make its state differ from the others'.
+/// The state could not be read, or a row does not decode. This is not a reply to a client: the namenode must stop,
+/// because continuing would make its state differ from the others'.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the state cannot be read: {0}")]
 pub struct Fault(pub String);
@@ -226,7 +226,7 @@ pub struct Change {
     pub value: Option<Vec<u8>>,
 }
 
-/// A state in memory: a session's private directories, and whatever tests need.
+/// A state in memory, for a session's delegated directories and for tests.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MemoryView {
     /// By `Table as usize`.
@@ -244,7 +244,7 @@ impl MemoryView {
         MemoryView::default()
     }
 
-    /// Takes over the changes of one `apply`.
+    /// Applies the changes of one `apply`.
     pub fn write(&mut self, changes: Vec<Change>) {
         for Change { table, key, value } in changes {
             match value {
@@ -269,7 +269,7 @@ impl MemoryView {
     }
 
     fn range(&self, table: Table, start: &[u8], end: &[u8]) -> impl DoubleEndedIterator<Item = (&[u8], &[u8])> {
-        // Of an empty range the tree would panic.
+        // `BTreeMap::range` would panic if the start were after the end.
         let rows = (start < end).then(|| self.tables[table as usize].range(Key::new(start)..Key::new(end)));
         rows.into_iter().flatten().map(|(key, value)| (key.as_slice(), value.as_slice()))
     }
@@ -287,7 +287,7 @@ impl View for MemoryView {
         end: &[u8],
         visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
     ) -> Result<(), Fault> {
-        // Ends where `visit` wants no more.
+        // `all` stops when `visit` returns false.
         self.range(table, start, end).all(|(key, value)| visit(key, value));
         Ok(())
     }

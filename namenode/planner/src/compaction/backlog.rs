@@ -14,7 +14,7 @@ use dfs_proto::ChunkId;
 use super::source::{Form, Source, source};
 use super::{Candidate, Conditions, GatherPlan, Index, choose, merge, plan, shared};
 
-/// Chunks that a backlog holds, at some 500 bytes each.
+/// The most chunks in a backlog, at some 500 bytes each.
 const ENTRIES_MAX: usize = if cfg!(test) { 100 } else { 16 << 10 };
 
 /// Candidates that one step of a scan reads.
@@ -110,7 +110,7 @@ impl Backlog {
         Ok(())
     }
 
-    /// Takes note of a chunk's current state, as [`source`] returns it.
+    /// Records a chunk's current state, as [`source`] returns it.
     pub fn update(&mut self, chunk: ChunkId, source: Option<Source>, now: Duration) {
         let since = self.entries.remove(&chunk).map_or(now, |(_, since)| since);
         let Some(source) = source.filter(|source| source.suits(self.purpose)) else { return };

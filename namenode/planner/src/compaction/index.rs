@@ -14,7 +14,7 @@ const PURPOSES: [Purpose; 2] = [Purpose::Reclaim, Purpose::Merge];
 pub struct Index([Bitmap; PURPOSES.len()]);
 
 impl Index {
-    /// Takes in a chunk's current row, or `None` if the chunk is gone.
+    /// Records a chunk's current row, or `None` if the chunk is gone.
     pub(crate) fn update(&mut self, chunk: ChunkId, row: Option<&ChunkRow>) {
         for (set, purpose) in self.0.iter_mut().zip(PURPOSES) {
             match row.is_some_and(|row| purpose.selects(row)) {

@@ -7,7 +7,7 @@ use dfs_proto::ChunkId;
 
 use super::source::Source;
 
-/// A chunk with more files is taken for a pack of small files.
+/// A chunk with more files is assumed to be a pack of small files.
 const FILES_MAX: usize = 1024;
 /// The extents that are read for one chunk, including those in other chunks.
 const EXTENTS_MAX: usize = 16 << 10;

@@ -1,4 +1,4 @@
-//! What tests of compaction share.
+//! Helpers for the tests of compaction.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

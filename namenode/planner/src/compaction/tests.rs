@@ -21,10 +21,10 @@ fn ids(chosen: &[Candidate]) -> Vec<u64> {
 fn the_deadest_chunks_of_one_target_go_together_as_far_as_they_fit() {
     let fits = [candidate(1, 64 * MIB, 30 * MIB, 3), candidate(2, 64 * MIB, MIB, 3), candidate(3, 8 * MIB, 3 * MIB, 3)];
     assert_eq!(ids(&choose(fits.to_vec(), &|_| CHUNK_MAX)), [2, 3, 1]);
-    // 1 + 24 + 30 + 31 MiB are too many.
+    // 1 + 24 + 30 + 31 MiB do not fit into one chunk.
     let more = [&fits[..2], &[candidate(4, 50 * MIB, 24 * MIB, 3), candidate(5, 63 * MIB, 31 * MIB, 3)]].concat();
     assert_eq!(ids(&choose(more, &|_| CHUNK_MAX)), [2, 1, 4]);
-    // Those that are to have two copies free more here.
+    // The group with a target of two replicas frees more here.
     let other = [&fits[2..], &[candidate(6, 64 * MIB, MIB, 2)]].concat();
     assert_eq!(ids(&choose(other, &|_| CHUNK_MAX)), [6]);
     let many = (0..100).map(|chunk| candidate(chunk, MIB, 10, 3)).collect();
@@ -62,7 +62,7 @@ fn where_disks_are_nearly_full_few_go_together() {
     nodes[2].writable = false;
     assert_eq!(room(&nodes, 3) / MIB, 3);
     assert_eq!(room(&[], 1), 0);
-    // Full to the last byte, and still there is something to gather in: half of a 20th.
+    // Even full datanodes have space for a compaction: half of their reserve, which is a twentieth of the disk.
     let full = [1, 2, 3].map(|number| placement::NodeView { total_bytes: 400 << 20, ..node(number, 0) });
     assert_eq!((room(&full, 3), room(&with_reserves(&full), 3) / MIB), (0, 8));
 }
@@ -95,7 +95,7 @@ fn a_chunk_is_a_candidate_when_it_is_mostly_dead_whole_and_free() {
     assert_eq!(found(&rig, known, 4), [chunk]);
     assert!(candidates(&rig.state, known, 4, 0).unwrap().is_empty());
 
-    // A replica that does not answer, or is bad, is for repair to deal with first.
+    // A chunk with a silent or bad replica is left to repair first.
     let away = |node: NodeId| node != NODES[0];
     assert!(found(&rig, Known { live: &away, ..known }, 3).is_empty());
     let bad = |_: ChunkId, node: NodeId| node == NODES[1];
@@ -125,7 +125,7 @@ fn sources_that_are_too_many_pieces_wait_for_the_next_one() {
     let plan_two = plan(&rig.state, &chosen).unwrap().unwrap();
     assert_eq!((plan_two.sources.len(), plan_two.pieces.len()), (2, 10), "three would be 15 pieces of {PIECES_MAX}");
 
-    // One that has too many by itself is taken in parts.
+    // A single source with too many extents is compacted in parts.
     let file = rig.write_scattered(InodeId::ROOT, "d", EXTENTS_MAX as u32 + 5);
     let chunk = rig.extents(file)[0].chunk;
     let len = 10 * (EXTENTS_MAX as u32 + 5);
@@ -148,7 +148,8 @@ fn nothing_is_planned_where_nothing_lives_any_more() {
 }
 
 proptest! {
-    /// Extents that share bytes, in any order: each byte is in one piece, and every extent finds its bytes again.
+    /// With extents that share bytes, in any order, each byte is in one piece and every extent maps to its original
+    /// bytes.
     #[test]
     fn every_extent_finds_its_bytes_again(
         ranges in prop::collection::vec((0u16..3, 0u32..200, 1u32..50), 1..6)

@@ -43,7 +43,7 @@ fn a_plan_counts_what_hangs_on_the_node() {
     assert_eq!((plan.chunks, plan.bytes, plan.open, plan.stuck, plan.lost), (2, 100, 1, 0, 0));
     assert_eq!(plan.after, Duty::Decommissioning { since: NOW, chunks: 2, bytes: 100 });
     assert_eq!(plan.room_bytes, 3 << 30);
-    // With the fourth node dead there are two left for three copies.
+    // With the fourth datanode dead, two are left for three replicas.
     assert_eq!(asked(&rig, DutyChange::Decommission, &NODES[3..]).unwrap().stuck, 2);
 }
 

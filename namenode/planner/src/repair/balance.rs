@@ -1,8 +1,8 @@
-//! Moves chunks from full nodes to empty ones (`namenode/CONSISTENCY.md`, section 9.3).
+//! Moves chunks from full datanodes to emptier ones (`namenode/CONSISTENCY.md`, section 9.3).
 //!
-//! A move is planned as a copy too many; the rule for superfluous replicas does the rest. Each one makes the fullest
-//! node of a chunk and an emptier one more alike without letting them change places, what is under way counted as done.
-//! So the sum over nodes of the squares of how full they are falls with every move, and moving ends.
+//! A move is planned as an extra copy, and the rule for surplus replicas does the rest. Each move narrows the gap
+//! between a chunk's fullest datanode and an emptier one without reversing it, counting the moves in flight as done.
+//! The sum of the squares of the datanodes' usage therefore falls with every move, so balancing terminates.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,24 +20,24 @@ use super::plan::{Planner, used};
 use super::{ChunkView, NodeView, Risk};
 use crate::erasure::mains::Neighbours;
 
-/// Full nodes of which chunks are looked at in one pass, fullest first.
+/// The most full datanodes that one pass searches, fullest first.
 const NODES_PER_PASS: usize = 8;
-/// Chunks that are looked at of each of them.
+/// The most chunks that one pass examines on each of them.
 const CHUNKS_PER_NODE: usize = 64;
 
-/// How full disks are: millionths of their size.
+/// The used share of a datanode's disks, in millionths.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Share(u64);
 
 impl Share {
     const FULL: Share = Share(1_000_000);
 
-    /// So many of a hundred.
+    /// A share from percentage points.
     pub fn from_points(points: u8) -> Share {
         Share(u64::from(points) * 10_000)
     }
 
-    /// A node without healthy disks has no room, and so is full.
+    /// A datanode without healthy disks has no free space, and so counts as full.
     pub fn used(node: &NodeView) -> Share {
         Share::of(node.total_bytes.saturating_sub(node.free_bytes), node.total_bytes)
     }
@@ -49,31 +49,31 @@ impl Share {
         }
     }
 
-    /// By how much this is more than `other`.
+    /// By how much this share exceeds `other`.
     pub fn above(self, other: Share) -> Share {
         Share(self.0.saturating_sub(other.0))
     }
 }
 
-/// Where the search for chunks of a node goes on.
+/// Where the search through a datanode's chunks continues.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Cursor {
     shard: usize,
-    /// Of this shard, chunks up to this one were seen.
+    /// The last chunk of this shard that was examined.
     after: Option<ChunkId>,
 }
 
-/// What was found on one full node.
+/// The chunks found on one full datanode.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Found {
     pub node: NodeId,
     pub chunks: Vec<ChunkId>,
     pub next: Cursor,
-    /// The search came to the end and begins anew.
+    /// The search has reached the end, and starts again.
     pub ended: bool,
 }
 
-/// Nodes that are fuller than the emptiest one that takes copies by more than `above`, fullest first.
+/// The datanodes whose usage exceeds that of the emptiest writable one by more than `above`, fullest first.
 pub fn full_nodes(nodes: &[NodeView], above: Share) -> Vec<NodeId> {
     let emptiest = nodes.iter().filter(|node| takes_part(node)).map(Share::used).min();
     let is_full = |node: &&NodeView| emptiest.is_some_and(|emptiest| Share::used(node).above(emptiest) > above);
@@ -82,8 +82,8 @@ pub fn full_nodes(nodes: &[NodeView], above: Share) -> Vec<NodeId> {
     full.into_iter().map(|node| node.node).collect()
 }
 
-/// Some chunks of the fullest nodes, from where the search of the last pass ended. Which of them can be moved is for
-/// the plan to say.
+/// Some chunks of the fullest datanodes, from where the last pass's search ended. The planner decides which of them can
+/// move.
 pub fn candidates(
     view: &dyn View,
     nodes: &[NodeView],
@@ -111,8 +111,8 @@ fn chunks_of(view: &dyn View, node: NodeId, from: Cursor) -> Result<Found, Fault
     Ok(found)
 }
 
-/// About how many bytes have to move until no node is fuller than another by more than `above`: what nodes have too
-/// much, or lack, of being as full as all of them together, give or take half of `above`.
+/// An estimate of the bytes that must move until no two datanodes differ by more than `above`. It is the total excess
+/// or the total deficit, whichever is larger, relative to the mean usage plus or minus half of `above`.
 pub fn bytes_to_move(nodes: &[NodeView], above: Share) -> u64 {
     if full_nodes(nodes, above).is_empty() {
         return 0;
@@ -136,7 +136,8 @@ fn takes_part(node: &NodeView) -> bool {
     node.liveness == Liveness::Live && node.writable && node.scanned && node.total_bytes > 0
 }
 
-/// What nodes will have when all that is under way and planned is done, and the nodes in that order, emptiest first.
+/// The usage of each datanode after all copies in flight and planned are done, and the datanodes in that order,
+/// emptiest first.
 struct Levels(BTreeMap<NodeId, Level>, BTreeSet<(Share, NodeId)>);
 
 #[derive(Clone, Copy)]
@@ -181,7 +182,7 @@ impl Levels {
 }
 
 impl Planner<'_> {
-    /// Plans moves of `movable`, fullest nodes first. `chunks` are those that were planned for before.
+    /// Plans moves of `movable`, fullest datanodes first. `chunks` are those that this pass has already planned for.
     pub(super) fn moves(&mut self, chunks: &[ChunkView], movable: &[ChunkView]) {
         if movable.is_empty() {
             return;
@@ -208,7 +209,7 @@ impl Planner<'_> {
         }
     }
 
-    /// From where to where the chunk could move so that fewer of its copies have a rack or machine in common.
+    /// The source and target of a move after which fewer of the chunk's replicas share a rack or a machine.
     fn to_spread(&self, chunk: &ChunkView, levels: &Levels) -> Option<(NodeId, NodeId)> {
         let from = self.superfluous(chunk, &chunk.replicas, |node| levels.share(node))?;
         let others: Vec<NodeId> = chunk.replicas.iter().copied().filter(|node| *node != from).collect();
@@ -223,8 +224,8 @@ impl Planner<'_> {
         Some((from, to.min_by_key(|node| (crowd(node), unfit(node), rank(node)))?.node))
     }
 
-    /// From where to where the chunk could move so that nodes are more alike: to the emptiest node that is emptier than the one
-    /// whose replica would be superfluous then. So its copies do not come nearer to each other.
+    /// The source and target of a move that evens out the datanodes. The target is the emptiest datanode that is
+    /// emptier than the one whose replica would then be surplus, so the replicas do not end up closer together.
     fn to_even_out(&self, chunk: &ChunkView, levels: &Levels) -> Option<(NodeId, NodeId)> {
         let above = self.policy.uneven_above?;
         let fullest = levels.share(levels.fullest(&chunk.replicas)?)?;
@@ -238,7 +239,7 @@ impl Planner<'_> {
         })
     }
 
-    /// Nodes without the chunk that could take one more.
+    /// The datanodes that lack the chunk and could take another copy.
     pub(super) fn takers(&self, chunk: &ChunkView) -> impl Iterator<Item = &NodeView> {
         let avoid = self.to_avoid(chunk);
         self.nodes.values().copied().filter(move |node| self.may_take(chunk, node, &avoid))
@@ -263,7 +264,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Whether nothing is, or should be, done to the chunk but to move it: all is there, good, and confirmed.
+    /// Whether the chunk needs nothing but the move: all its replicas exist, and are good and confirmed.
     pub(super) fn may_leave(&self, chunk: &ChunkView) -> bool {
         let untouched = chunk.bad.is_empty()
             && chunk.leaving.is_empty()
@@ -286,9 +287,9 @@ impl Planner<'_> {
         }
         for chunk in chunks {
             let arriving = chunk.in_flight.iter().map(|flight| flight.target);
-            // How much of it has arrived is not known. If all of it has, the node seems fuller than it will be.
+            // The progress of a copy is unknown. If it is nearly complete, its datanode seems fuller than it will be.
             arriving.clone().for_each(|node| levels.add(node, chunk.len));
-            // What is too much goes; nobody is emptied twice for it.
+            // Subtract the surplus replicas, which will be dropped, so that no datanode is relieved twice.
             let mut there: Vec<NodeId> = chunk.unharmed().chain(arriving).collect();
             there.retain(|node| levels.0.contains_key(node));
             while there.len() > usize::from(chunk.target) {

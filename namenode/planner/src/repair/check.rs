@@ -1,4 +1,4 @@
-//! Recounts a plan without planning.
+//! Checks a plan independently of the planner.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +29,7 @@ pub fn check(
     let at_rest = copies.is_empty()
         && moves.iter().all(|copy| copy.why == Risk::Uneven)
         && chunks.iter().all(|chunk| chunk.in_flight.is_empty() && chunk.replicas.len() <= usize::from(chunk.target));
-    // While something is under way, how full nodes will be is for the planner to guess.
+    // While work is in flight, the planner can only estimate the datanodes' future usage.
     if at_rest {
         check_levels(&moves, movable, nodes, policy)?;
     } else if moves.iter().any(|copy| copy.why == Risk::Uneven) && policy.uneven_above.is_none() {
@@ -65,8 +65,8 @@ pub fn check(
     check_budgets(plan, chunks, policy)
 }
 
-/// Carried out one after the other, each move goes to a node that is emptier by more than the threshold than the one whose
-/// replica goes for it.
+/// Checks the moves in order. Each target must be emptier, by more than the threshold, than the datanode whose replica
+/// is dropped for it.
 fn check_levels(moves: &[&CopyPlan], movable: &[ChunkView], nodes: &[NodeView], policy: &Policy) -> Result<(), String> {
     let mut nodes = nodes.to_vec();
     for copy in moves {
@@ -92,7 +92,7 @@ fn check_levels(moves: &[&CopyPlan], movable: &[ChunkView], nodes: &[NodeView], 
     Ok(())
 }
 
-/// A move may not make anything worse.
+/// A move must not make anything worse.
 fn check_move(chunk: &ChunkView, nodes: &[NodeView], copy: &CopyPlan) -> Result<(), String> {
     let part = |node: NodeId| {
         let mut part = nodes.iter().filter(|view| view.liveness == Liveness::Live && view.scanned && view.writable);
@@ -116,7 +116,7 @@ fn check_move(chunk: &ChunkView, nodes: &[NodeView], copy: &CopyPlan) -> Result<
     if target.free_bytes < u64::from(chunk.len) {
         return Err(format!("node {} does not have enough free space", copy.target));
     }
-    // The replica goes without which the others are furthest apart.
+    // The dropped replica is the one without which the others are farthest apart.
     let near = |without: Option<NodeId>| {
         let stay = chunk.replicas.iter().chain([&copy.target]).filter(|node| Some(**node) != without);
         pairs_with_much_in_common(&stay.copied().collect::<Vec<_>>(), nodes)
@@ -129,7 +129,7 @@ fn check_move(chunk: &ChunkView, nodes: &[NodeView], copy: &CopyPlan) -> Result<
     Ok(())
 }
 
-/// How many pairs of nodes are in one rack, and on one machine.
+/// The number of pairs of datanodes that share a rack, and that share a machine.
 fn pairs_with_much_in_common(holders: &[NodeId], nodes: &[NodeView]) -> (usize, usize) {
     let places: Vec<_> = nodes.iter().filter(|view| holders.contains(&view.node)).map(|view| &view.place).collect();
     let pairs = || places.iter().enumerate().flat_map(|(i, one)| places[..i].iter().map(move |other| (one, other)));
@@ -137,8 +137,8 @@ fn pairs_with_much_in_common(holders: &[NodeId], nodes: &[NodeView]) -> (usize, 
     (pairs().filter(|pair| machine(pair) || pair.0.rack == pair.1.rack).count(), pairs().filter(machine).count())
 }
 
-/// Nothing that could be read may be cut off: whoever counts has said that there is nothing behind the new end, or
-/// never will say anything again.
+/// A truncation must not lose readable data. Every counted replica must have been reported to end at or before the new
+/// length, or be gone for good.
 fn check_cut(chunk: &ChunkView, nodes: &[NodeView], cut: &CutPlan) -> Result<(), String> {
     let set = |nodes: &[NodeId]| nodes.iter().copied().collect::<BTreeSet<_>>();
     if cut.epoch != chunk.epoch || cut.len >= chunk.len || set(&cut.replicas) != set(&chunk.replicas) {
@@ -173,7 +173,7 @@ fn check_cut(chunk: &ChunkView, nodes: &[NodeView], cut: &CutPlan) -> Result<(),
 fn check_copies(chunk: &ChunkView, nodes: &[NodeView], copies: &[&CopyPlan]) -> Result<(), String> {
     let live = |node: NodeId| nodes.iter().any(|view| view.node == node && view.liveness == Liveness::Live);
     let good_source = |node: NodeId| live(node) && chunk.replicas.contains(&node) && !chunk.bad.contains(&node);
-    // Damaged ones may be put together only where nothing better is left.
+    // Damaged replicas may be combined only if no good one is left.
     let salvage = !chunk.hopeless && !chunk.replicas.iter().any(|node| good_source(*node));
     let source = |node: NodeId| good_source(node) || salvage && live(node) && chunk.replicas.contains(&node);
     let mut targets = BTreeSet::new();
@@ -228,7 +228,8 @@ fn check_drops(chunk: &ChunkView, nodes: &[NodeView], drops: &[&DropPlan]) -> Re
     Ok(())
 }
 
-/// Ordinary copies keep to the ordinary budget, counting everything; urgent ones may go beyond it, to theirs.
+/// Ordinary copies must keep all of a datanode's copies within the ordinary budget. Urgent ones may exceed it, up to
+/// their own.
 fn check_budgets(plan: &Plan, chunks: &[ChunkView], policy: &Policy) -> Result<(), String> {
     let mut total: BTreeMap<(NodeId, bool), u32> = BTreeMap::new();
     for flight in chunks.iter().flat_map(|chunk| &chunk.in_flight) {

@@ -1,7 +1,7 @@
 //! Where a chunk belongs apart from the rack rule: on its storage class, or on the datanodes that the hash selects.
 //!
-//! A misplaced replica moves like any other: the planner orders one copy too many, and the misplaced replica is then
-//! the superfluous one. It does so only if that replica is also among the most crowded, so the rack rule comes first.
+//! A misplaced replica moves like any other: the planner orders an extra copy, and the misplaced replica is then the
+//! surplus one. It does so only if that replica is also among the most crowded, so the rack rule comes first.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -55,7 +55,7 @@ impl Placing {
 }
 
 impl Planner<'_> {
-    /// From where to where the chunk could move so that one replica fewer is misplaced.
+    /// The source and target of a move after which one replica fewer is misplaced.
     pub(super) fn to_its_place(
         &self,
         chunk: &ChunkView,
@@ -146,7 +146,7 @@ mod tests {
         (1..).zip(racks).map(node).collect()
     }
 
-    /// These datanodes have so many bytes free in the class.
+    /// A class with these datanodes, each with its free bytes.
     fn class(space: &[(u64, u64)], refused: &[u64]) -> Placing {
         let space = Arc::new(space.iter().map(|(node, free)| (NodeId(*node), *free)).collect());
         Placing::Class { class: "ssd".parse().unwrap(), space, refused: refused.iter().copied().map(NodeId).collect() }

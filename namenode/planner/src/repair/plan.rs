@@ -14,8 +14,8 @@ use super::targets::{Fit, Targets};
 use super::{ChunkView, CopyPlan, CutPlan, DropPlan, NodeView, Plan, Policy, Reason, Risk, Wait};
 use crate::erasure::mains::Neighbours;
 
-/// Plans one pass over `chunks` (see [`super::Survey::window`]), in which every chunk that has a copy under way must be,
-/// and moves out of `movable` ([`super::balance::candidates`]), which are others. Ties are broken by ids, so the same
+/// Plans one pass. `chunks` (see [`super::Survey::window`]) must include every chunk that has a copy in flight.
+/// `movable` ([`super::balance::candidates`]) are further chunks that may be moved. Ties are broken by IDs, so the same
 /// arguments give the same plan.
 pub fn plan(chunks: &[ChunkView], movable: &[ChunkView], nodes: &[NodeView], policy: &Policy) -> Plan {
     let mut planner = Planner::new(chunks, nodes, policy);
@@ -38,7 +38,7 @@ pub fn plan(chunks: &[ChunkView], movable: &[ChunkView], nodes: &[NodeView], pol
 struct Job<'a> {
     chunk: &'a ChunkView,
     risk: Risk,
-    /// Copies there are, with those that are to leave, those under way and those planned before this one.
+    /// The number of replicas, including leaving ones, copies in flight and copies planned before this one.
     have: usize,
 }
 
@@ -69,7 +69,7 @@ pub(super) enum Need {
         urgency: Urgency,
         sources: Vec<NodeId>,
     },
-    /// Drop a replica, or cut the chunk.
+    /// Drop a replica, or truncate the chunk.
     Trim,
     /// A replica must be verified before another is dropped.
     Verify,
@@ -135,7 +135,7 @@ impl<'a> Triage<'a> {
 pub(super) struct Planner<'a> {
     pub(super) nodes: BTreeMap<NodeId, &'a NodeView>,
     pub(super) policy: &'a Policy,
-    /// Copies under way and planned, by receiving and by serving node.
+    /// The copies in flight and planned, by target and by source.
     pub(super) copies_in: BTreeMap<NodeId, u32>,
     pub(super) copies_out: BTreeMap<NodeId, u32>,
     /// Bytes of planned copies, by receiving node.
@@ -193,7 +193,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The copies that the chunk needs; where it needs none yet but will, notes why it waits.
+    /// The copies that the chunk needs. If it needs none yet but will later, records why it waits.
     fn jobs<'c>(&mut self, chunk: &'c ChunkView) -> Vec<Job<'c>> {
         if let Some((_, margin)) = chunk.to_rebuild() {
             if chunk.keeps_failing() {
@@ -205,7 +205,7 @@ impl<'a> Planner<'a> {
         let target = usize::from(chunk.target);
         let live = self.with(chunk, |node| node.liveness == Liveness::Live);
         if live.is_empty() {
-            // No copy can bring back an end that none of them has.
+            // No copy can restore an end that no replica has.
             let damaged = self.damaged(chunk);
             if !damaged.is_empty() && damaged.iter().all(|node| chunk.short.contains_key(node)) {
                 if let Err(reason) = self.cut(chunk) {
@@ -213,7 +213,8 @@ impl<'a> Planner<'a> {
                 }
                 return Vec::new();
             }
-            // Damaged in different places they make a whole copy between them: every frame is verified on the way.
+            // Replicas that are damaged in different places can add up to a complete copy, because every frame is
+            // verified.
             if !chunk.hopeless && chunk.in_flight.is_empty() && !damaged.is_empty() {
                 return vec![Job { chunk, risk: Risk::OneCopyLeft, have: 0 }];
             }
@@ -225,7 +226,7 @@ impl<'a> Planner<'a> {
         let mut away = self.with(chunk, |node| self.reason_to_wait_for(node).is_some());
         away.retain(stay);
 
-        // One copy left is no time to wait for who may come back.
+        // With one live replica left, do not wait for absent datanodes to return.
         let expected = if live.len() == 1 { staying.len() } else { staying.len() + away.len() };
         let have = expected + chunk.in_flight.len();
         if have >= target && staying.len() < target {
@@ -234,7 +235,7 @@ impl<'a> Planner<'a> {
             self.wait(chunk, reason);
         }
         let min_copies = usize::from(self.policy.min_copies);
-        // What is only to be moved protects as well as before for as long as it has not been moved.
+        // A replica that only has to move protects the data until it has moved.
         let besides = going.len() + chunk.margin().map_or(0, usize::from);
         let risk = |have: usize| match have + besides {
             have if have >= target => Risk::BelowTarget,
@@ -248,7 +249,7 @@ impl<'a> Planner<'a> {
         (have..wanted).map(|have| Job { chunk, risk: risk(have), have: have + besides }).collect()
     }
 
-    /// Plans to end a chunk at its longest replica, all that can be asked being short; or says why that has to wait.
+    /// Plans to truncate a chunk to its longest replica when all reachable ones are short, or says why that must wait.
     fn cut(&mut self, chunk: &ChunkView) -> Result<(), Reason> {
         // The end of a member can be decoded when enough of the others return.
         if chunk.stripe.is_some() && !chunk.is_in_stripe(StripeState::Encoding) {
@@ -258,7 +259,7 @@ impl<'a> Planner<'a> {
         for node in &chunk.replicas {
             let view = self.nodes.get(node);
             let live = view.is_some_and(|view| view.liveness == Liveness::Live);
-            // An administrator has written it off. Anybody else who is away may come back with the end.
+            // An administrator has given up this datanode. Any other absent one may return with the end.
             if !live && chunk.gone.contains(node) {
                 continue;
             }
@@ -279,7 +280,7 @@ impl<'a> Planner<'a> {
         Ok(())
     }
 
-    /// Plans one copy, or says why it cannot be.
+    /// Plans one copy, or says why that is impossible.
     fn copy(&mut self, job: &Job<'_>) -> Result<(), Reason> {
         let urgent = job.risk == Risk::OneCopyLeft;
         let target = match self.in_place(job.chunk) {
@@ -334,8 +335,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The live node without a replica that has the fewest others beside it, and of these the one that the placement
-    /// rule selects. An urgent copy may go to any rack: it can be moved later.
+    /// The live datanode without a replica whose rack and machine have the fewest other replicas. The placement rule
+    /// breaks ties. An urgent copy may go to any rack, because it can be moved later.
     fn target_avoiding(&self, chunk: &ChunkView, urgent: bool, avoid: &Neighbours<'_>) -> Result<NodeId, Reason> {
         let arriving = chunk.in_flight.iter().map(|flight| &flight.target).chain(self.promised(chunk.chunk));
         let mut taken: BTreeSet<NodeId> = chunk.replicas.iter().chain(&chunk.busy).chain(arriving).copied().collect();
@@ -364,7 +365,7 @@ impl<'a> Planner<'a> {
         self.by_rule(chunk, urgent, node, &|node| fit(node) == Some(idle_fit))
     }
 
-    /// Where replicas are that stay, and where more will be.
+    /// The datanodes with a replica that stays, and the targets of further copies.
     fn to_be_beside(&self, chunk: &ChunkView) -> Vec<NodeId> {
         let stays = |node: &NodeId| !chunk.leaving.contains(node) && !self.is_given_up(*node);
         let promised = self.promised(chunk.chunk).iter().copied();
@@ -372,15 +373,15 @@ impl<'a> Planner<'a> {
         chunk.unharmed().filter(stays).chain(arriving).chain(promised).collect()
     }
 
-    /// How many of the `others` share the node's rack and machine. It may be one of them.
+    /// How many of the `others` share the datanode's rack and machine. It may itself be among them.
     pub(super) fn crowd(&self, node: NodeId, others: &[NodeId]) -> Crowd {
         let place = |node: &NodeId| self.nodes.get(node).map(|view| &view.place);
         let others = others.iter().filter(|other| **other != node).filter_map(place);
         place(&node).map(|here| here.crowd(others)).unwrap_or_default()
     }
 
-    /// Of replicas of which there is one too many, the one to go: the one with most of the others beside it, and of these
-    /// a misplaced one, and then the one on the fullest node. It is never the one that a stripe needs.
+    /// The replica to drop when there is one too many. It is the most crowded one; among those a misplaced one, and
+    /// then the one on the fullest datanode. It is never the one that a stripe needs.
     pub(super) fn superfluous(
         &self,
         chunk: &ChunkView,
@@ -425,8 +426,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// A bad replica is in the way of a good one on the same node. It may also hold the last good copy of some frame,
-    /// so it stays until another replica has been read well since.
+    /// Drops bad replicas, which block a good copy on the same datanode. A bad replica may hold the last good copy of
+    /// some frame, so it stays until another replica has been verified since.
     fn drop_bad(&mut self, chunk: &ChunkView) {
         if self.confirmed(chunk).is_empty() {
             if let Some(node) = chunk.unproven.first() {
@@ -455,7 +456,7 @@ impl<'a> Planner<'a> {
             }
             return;
         }
-        // Nobody can read what is on a node that is gone; what comes back with it is deleted as superfluous.
+        // A replica on a lost datanode cannot be read. If the datanode returns, the replica is deleted as surplus.
         let mut victims: Vec<NodeId> = chunk.unharmed().filter(|node| self.is_given_up(*node)).collect();
         let moved: Vec<NodeId> =
             chunk.unharmed().filter(|node| chunk.leaving.contains(node) && !victims.contains(node)).collect();
@@ -484,7 +485,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Notes the first reason only: the others follow from it or come up in the next pass.
+    /// Records only the first reason. The others follow from it, or come up in the next pass.
     fn wait(&mut self, chunk: &ChunkView, reason: Reason) {
         let chunk = chunk.chunk;
         if self.waiting.insert(chunk) {
@@ -492,8 +493,8 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Unharmed replicas that stay, on live nodes that have said what they have, and that were read since another one
-    /// was found damaged.
+    /// The good replicas that stay, are on live datanodes that have finished their scan, and were verified since any
+    /// other was found damaged.
     fn confirmed(&self, chunk: &ChunkView) -> Vec<NodeId> {
         let mut confirmed = self.with(chunk, |node| node.liveness == Liveness::Live && node.scanned);
         confirmed.retain(|node| !chunk.leaving.contains(node) && !chunk.unproven.contains(node));
@@ -504,7 +505,7 @@ impl<'a> Planner<'a> {
         reason_to_wait_for(node, self.policy)
     }
 
-    /// Unharmed replicas on nodes that are known and `are` so, by id.
+    /// The good replicas on known datanodes for which `are` is true, by ID.
     pub(super) fn with(&self, chunk: &ChunkView, are: impl Fn(&NodeView) -> bool) -> Vec<NodeId> {
         let mut found: Vec<NodeId> =
             chunk.unharmed().filter(|node| self.nodes.get(node).is_some_and(|view| are(view))).collect();
@@ -512,8 +513,8 @@ impl<'a> Planner<'a> {
         found
     }
 
-    /// A node that nobody has heard of since this leader leads is as good as dead, and so is one that
-    /// left in order and stayed away.
+    /// Whether a datanode counts as dead. That includes one that this leader has never heard of, and one that was shut
+    /// down and has stayed away.
     fn is_given_up(&self, node: NodeId) -> bool {
         self.nodes
             .get(&node)
@@ -529,7 +530,7 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// Why a node that does not answer may still be counted on.
+/// Why the planner still waits for a silent datanode.
 pub(super) fn reason_to_wait_for(node: &NodeView, policy: &Policy) -> Option<Reason> {
     match node.liveness {
         Liveness::Live => None,

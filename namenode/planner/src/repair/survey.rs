@@ -208,8 +208,8 @@ impl Survey {
         }
     }
 
-    /// Takes in what has changed, and continues the unfinished walks. `changes` must be exactly the writes between the
-    /// view of the previous step and this one; if they are not known, the survey starts again.
+    /// Processes the changes, and continues the unfinished walks. `changes` must be exactly the writes between the view
+    /// of the previous step and this one; if they are not known, the survey starts again.
     pub fn step(
         &mut self,
         at: &mut Examiner<'_>,

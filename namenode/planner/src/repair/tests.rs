@@ -1,4 +1,4 @@
-//! Scenarios: chunks and nodes in, copies, drops and reasons out.
+//! Scenarios that give the planner chunks and datanodes, and check its copies, drops and reasons.
 
 use dfs_meta::state::spread::Place;
 use dfs_proto::Timestamp;
@@ -26,7 +26,7 @@ fn node(n: u64, liveness: Liveness) -> NodeView {
     }
 }
 
-/// Nodes 1 to `count`, all live; then changed by `but`.
+/// Datanodes 1 to `count`, which are live unless `but` says otherwise.
 fn nodes(count: u64, but: &[(u64, Liveness)]) -> Vec<NodeView> {
     let liveness = |n| but.iter().find(|(node, _)| *node == n).map_or(Liveness::Live, |(_, liveness)| *liveness);
     (1..=count).map(|n| node(n, liveness(n))).collect()
@@ -71,7 +71,7 @@ fn a_copy_goes_to_another_rack_unless_no_disk_there_has_room_or_it_has_failed_th
     assert_eq!(target(&hurt, &nodes), 3);
 }
 
-/// Plans, and has the plan checked.
+/// Makes a plan, and checks it.
 fn planned(chunks: &[ChunkView], nodes: &[NodeView]) -> Plan {
     let policy = Policy::default();
     let plan = plan(chunks, &[], nodes, &policy);
@@ -206,12 +206,12 @@ fn what_is_to_leave_is_copied_first_serves_as_source_and_is_dropped_last() {
     assert_eq!((copies(&plan), drops(&plan)), (vec![(1, 4, Risk::BelowTarget)], vec![]));
     assert!(plan.copies[0].sources.contains(&NodeId(1)));
     assert_eq!(drops(&planned(&[going(&[1, 2, 3, 4])], &nodes(5, &[]))), [(1, 1)]);
-    // The only good copy is the one that is to leave: it stays until others are there.
+    // The only good replica is the one that must leave, so it stays until others exist.
     let alone = ChunkView { bad: vec![NodeId(2), NodeId(3)], ..going(&[1, 2, 3]) };
     let plan = planned(&[alone], &nodes(5, &[]));
     assert_eq!((copies(&plan).len(), drops(&plan)), (2, vec![]));
     assert_eq!(plan.copies[0].why, Risk::OneCopyLeft);
-    // As many nodes as copies wanted: it waits, and says for what.
+    // With only as many datanodes as its target, the chunk waits and has a reason.
     let plan = planned(&[going(&[1, 2, 3])], &nodes(3, &[]));
     assert_eq!((drops(&plan), reasons(&plan)), (vec![], vec![(1, Reason::NoNodeWithoutReplica)]));
 }
@@ -260,16 +260,16 @@ fn a_damaged_replica_stays_until_another_was_read_since_and_is_replaced_meanwhil
     let hurt = ChunkView { bad: bad.clone(), unproven: both, ..chunk(1, &[1, 2, 3]) };
     let plan = planned(std::slice::from_ref(&hurt), &nodes(4, &[]));
     assert_eq!((copies(&plan), drops(&plan)), (vec![(1, 4, Risk::BelowTarget)], vec![]));
-    // Nowhere else to copy to: the damaged one has to go first, and that waits.
+    // There is no other target, so the damaged replica must be dropped first, and that has to wait.
     let plan = planned(std::slice::from_ref(&hurt), &nodes(3, &[]));
     assert_eq!(drops(&plan), []);
     assert_eq!(reasons(&plan), [(1, Reason::NoNodeWithoutReplica)]);
     let read = ChunkView { unproven: vec![NodeId(3)], ..hurt };
     assert_eq!(drops(&planned(std::slice::from_ref(&read), &nodes(3, &[]))), [(1, 1)]);
-    // The other one turns out to be damaged too: what was read stays.
+    // The other replica turns out to be damaged too. The verified one stays.
     let worse = ChunkView { bad: vec![NodeId(1), NodeId(3)], unproven: Vec::new(), ..read };
     assert_eq!(drops(&planned(&[worse], &nodes(3, &[]))), [(1, 1), (1, 3)]);
-    // A copy too many stays as well as long as one of them is not known to be good.
+    // A surplus replica also stays while one of the replicas is unverified.
     let many = ChunkView { bad, unproven: vec![NodeId(5)], ..chunk(1, &[1, 2, 3, 4, 5]) };
     assert_eq!(drops(&planned(&[many], &nodes(5, &[]))), [(1, 1)]);
 }
@@ -287,7 +287,7 @@ fn damaged_replicas_are_put_together_when_nothing_better_is_left_and_not_over_an
     assert_eq!((copies(&plan), drops(&plan), reasons(&plan)), (vec![], vec![], vec![(1, Reason::NoLiveSource)]));
 }
 
-/// All of a chunk's replicas are short, with so many bytes each.
+/// A chunk whose replicas are all short, with these lengths.
 fn short(id: u64, replicas: &[(u64, u32)]) -> ChunkView {
     let nodes: Vec<u64> = replicas.iter().map(|(node, _)| *node).collect();
     let short = replicas.iter().map(|(node, len)| (NodeId(*node), *len)).collect();
@@ -321,12 +321,12 @@ fn nothing_is_cut_while_anybody_may_have_the_end() {
     let mut scanning = nodes(4, &[]);
     scanning[1].scanned = false;
     assert_eq!(reasons(&nothing(&all, &scanning)), [(1, Reason::MayHaveEnd(NodeId(2)))]);
-    // A node that has not said anything yet: it passes for good, and a copy is tried from it.
+    // A replica without a report counts as good, and a copy is tried from it.
     let mut quiet = all.clone();
     quiet.bad.retain(|node| *node != NodeId(2));
     quiet.short.remove(&NodeId(2));
     assert_eq!(nothing(&quiet, &nodes(4, &[])).copies[0].sources, [NodeId(2)]);
-    // Damage in the middle: good frames may lie behind it, and all together may make a whole copy.
+    // A replica with damage in the middle may have good frames after it, so all together may make a complete copy.
     let mut rotten = all.clone();
     rotten.short.remove(&NodeId(2));
     assert_eq!(copies(&nothing(&rotten, &nodes(4, &[]))), [(1, 4, Risk::OneCopyLeft)]);
@@ -346,7 +346,7 @@ fn a_replica_that_an_administrator_has_written_off_keeps_no_chunk_from_being_cut
     assert_eq!(reasons(&planned(std::slice::from_ref(&all), &dead)), [(1, Reason::MayHaveEnd(NodeId(3)))]);
     all.mark_leaving(&duties, &|node| node != NodeId(3));
     assert_eq!(cuts(&planned(std::slice::from_ref(&all), &dead)), [(1, 700)]);
-    // It has come back after all.
+    // The datanode has returned after all.
     assert_eq!(cuts(&planned(std::slice::from_ref(&all), &nodes(4, &[]))), []);
 }
 
@@ -512,7 +512,7 @@ fn any_chunks() -> impl Strategy<Value = Vec<ChunkView>> {
         let view = |(i, (replicas, target, bad, flight)): (usize, (std::collections::BTreeSet<u64>, u8, u8, _))| {
             let replicas: Vec<NodeId> = replicas.into_iter().map(NodeId).collect();
             let flight: Option<(u64, u64)> = flight;
-            // Of some chunks all replicas are bad, and most of these are short.
+            // For some chunks all replicas are bad, and most of those are short.
             let all_bad = bad & 7 == 5;
             let is_bad = |node: &NodeId| all_bad || bad & 3 == 0 && node.0.is_multiple_of(3);
             let is_short = |node: &NodeId| is_bad(node) && (bad & 32 == 0 || node.0.is_multiple_of(2));
@@ -557,7 +557,7 @@ proptest! {
         prop_assert_eq!(plan(&chunks, &movable, &nodes, &policy), made);
     }
 
-    /// Carrying plans out until they are empty brings every chunk to strength, and never loses one.
+    /// Executing plans until they are empty brings every chunk to its target, and never loses one.
     #[test]
     fn plans_carried_out_end_with_every_chunk_at_its_target(
         mut chunks in any_chunks(),
@@ -586,7 +586,7 @@ proptest! {
                 chunk.replicas.retain(|node| !dropped.contains(node));
                 chunk.bad.retain(|node| !dropped.contains(node));
                 chunk.leaving.retain(|node| !dropped.contains(node));
-                // The longest ones can be sealed at the new end; the others are short as before.
+                // The longest replicas can be sealed at the new end, and the others stay short.
                 if let Some(cut) = plan.cuts.iter().find(|cut| cut.chunk == chunk.chunk) {
                     (chunk.len, chunk.epoch) = (cut.len, cut.epoch.next());
                     let has_all = |node: &NodeId| chunk.short.get(node).is_some_and(|has| *has >= cut.len);
@@ -597,7 +597,7 @@ proptest! {
             }
         }
         for chunk in &chunks {
-            // What was put together from damaged replicas is carried out here as if it had succeeded.
+            // Treat a copy from damaged replicas as if it had succeeded.
             if lost_before.contains(&chunk.chunk) && lost(chunk) {
                 continue;
             }

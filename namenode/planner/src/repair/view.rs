@@ -11,35 +11,35 @@ use dfs_proto::{ChunkId, Epoch, NodeId};
 
 use crate::erasure::Siblings;
 
-/// A sealed chunk: its row, and what the leader knows besides.
+/// A sealed chunk's row, with the leader's soft state about it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ChunkView {
     pub chunk: ChunkId,
     pub epoch: Epoch,
     pub len: u32,
-    /// Copies wanted.
+    /// The wanted number of replicas.
     pub target: u8,
     pub replicas: Vec<NodeId>,
-    /// Of `replicas`: reported missing, short or damaged, or on a dead node that is being removed. To be dropped;
-    /// no source, no copy that counts.
+    /// The `replicas` that were reported as missing, short or damaged, or that are on a dead datanode which is being
+    /// removed. They are to be dropped, and count neither as sources nor as replicas.
     pub bad: Vec<NodeId>,
-    /// Of `bad`: those that are whole as far as they go, and end in front of the chunk's end; with their bytes.
+    /// The `bad` replicas that are intact but end before the chunk does, with their lengths.
     pub short: BTreeMap<NodeId, u32>,
-    /// Of `bad`: on dead nodes that an administrator has said will not come back.
+    /// The `bad` replicas on dead datanodes that an administrator has given up.
     pub gone: Vec<NodeId>,
-    /// Of `replicas`: good, but to be elsewhere, because node or volume is being emptied. A source, and to be
-    /// dropped once as many others as wanted are there.
+    /// The good `replicas` that must move, because their datanode or volume is being emptied. They serve as sources,
+    /// and are dropped once the target number of others exists.
     pub leaving: Vec<NodeId>,
-    /// Of `replicas`, while one of them is damaged: not known to be bad, but not read since that came out either.
-    /// Whatever hurt the one may have hurt the other.
+    /// While one of the `replicas` is damaged, the others that have not been verified since. The same cause may have
+    /// damaged them too.
     pub unproven: Vec<NodeId>,
-    /// It was tried lately to put a copy together from what is left of damaged ones, and did not succeed.
+    /// A recent attempt to assemble a copy from the damaged replicas has failed.
     pub hopeless: bool,
-    /// Copies that have been ordered and not ended.
+    /// The copies that were ordered and have not ended.
     pub in_flight: Vec<Flight>,
-    /// Nodes to which a copy of it has failed lately: taken only if there is no other.
+    /// The datanodes to which a copy has recently failed. They are used only if there is no other target.
     pub failed: Vec<NodeId>,
-    /// Nodes with another order for this chunk on its way (a deletion): no target meanwhile.
+    /// The datanodes with a pending order to delete this chunk. They cannot be targets meanwhile.
     pub busy: Vec<NodeId>,
     /// The rest of its erasure-coded stripe.
     pub stripe: Option<Siblings>,
@@ -58,19 +58,18 @@ pub struct Flight {
 pub struct NodeView {
     pub node: NodeId,
     pub liveness: Liveness,
-    /// How long it has been so, in milliseconds.
+    /// How long it has had this liveness, in milliseconds.
     pub since_ms: u64,
     pub free_bytes: u64,
-    /// On its healthy volumes, as `free_bytes`.
+    /// The capacity of its healthy volumes, to which `free_bytes` also refers.
     pub total_bytes: u64,
-    /// Of `free_bytes`, on the roomiest volume: a replica lies on one.
+    /// The free space on its emptiest volume. A replica must fit on one volume.
     pub roomiest_bytes: u64,
     /// It is in service and has a volume that takes writes.
     pub writable: bool,
-    /// It is in maintenance: that it is silent is no reason to repair.
+    /// It is in maintenance, so its silence does not start a repair.
     pub excused: bool,
-    /// Its first scan is over: it has said what it has. Nothing is dropped on the strength of a node
-    /// that has not.
+    /// It has finished its first scan and reported its replicas. Until then, they do not justify dropping any other.
     pub scanned: bool,
     pub place: Place,
 }
@@ -104,8 +103,7 @@ impl ChunkView {
         }
     }
 
-    /// Marks the replicas on nodes that are to leave. One that is being removed and does not answer has nothing that
-    /// could be waited for: its replicas are as good as lost.
+    /// Marks the replicas on leaving datanodes. Those on a silent datanode that is being removed count as lost.
     pub fn mark_leaving(&mut self, duties: &BTreeMap<NodeId, Duty>, live: &dyn Fn(NodeId) -> bool) {
         for node in &self.replicas {
             match duties.get(node) {
@@ -123,7 +121,7 @@ impl ChunkView {
         }
     }
 
-    /// Whether there is anything of this chunk on the node, or on its way there or away.
+    /// Whether the datanode has a replica of this chunk, or is receiving or deleting one.
     pub(super) fn knows(&self, node: NodeId) -> bool {
         self.replicas.contains(&node)
             || self.busy.contains(&node)

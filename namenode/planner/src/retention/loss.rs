@@ -1,4 +1,4 @@
-//! Tells permanent losses from outages, and chooses those to write off. `CONSISTENCY.md`, section 9.8.
+//! Distinguishes permanent losses from outages, and chooses those to write off. `CONSISTENCY.md`, section 9.8.
 
 use std::collections::{BTreeMap, BTreeSet};
 

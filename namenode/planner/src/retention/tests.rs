@@ -319,7 +319,7 @@ fn a_clone_in_the_trash_is_purged_early_only_if_its_original_is_there_too() {
     assert_eq!(purged_early(&rig, 1000).0, ["original"]);
 }
 
-/// Whether the stripe may be dissolved if each datanode has so many of 100,000 bytes free.
+/// Whether the stripe may be dissolved if each datanode has `free_bytes` of 100,000 bytes free.
 fn fits(world: &World, free_bytes: u64) -> bool {
     let view = |node| crate::placement::NodeView {
         node,

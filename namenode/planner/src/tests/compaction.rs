@@ -12,7 +12,7 @@ use crate::compaction::testing::candidates;
 use crate::compaction::{Candidate, GatherPlan, left, plan};
 use crate::testing::{NODES, Rig, kind_of, name};
 
-/// Begins to gather the chunks, and answers the new one.
+/// Begins to compact the chunks, and returns the new one.
 fn begin(rig: &mut Rig, chunks: &[ChunkId]) -> ChunkId {
     let GatherPlan { sources, pieces, .. } = planned(rig, chunks);
     let chunk = rig.totals().next_chunk;
@@ -29,7 +29,7 @@ fn planned(rig: &Rig, chunks: &[ChunkId]) -> GatherPlan {
     plan(&rig.state, &chunks.iter().map(candidate).collect::<Vec<_>>()).unwrap().unwrap()
 }
 
-/// Relocates all that is left.
+/// Relocates all remaining extents.
 fn relocate_all(rig: &mut Rig, chunk: ChunkId) -> Result<Reply, WireError> {
     let extents = left_of(rig, chunk);
     rig.apply(Body::Relocate { chunk, extents })
@@ -43,7 +43,7 @@ fn row(rig: &Rig, chunk: ChunkId) -> Option<ChunkRow> {
     rows::chunk(&rig.state, chunk).unwrap()
 }
 
-/// A file of 1,000 bytes in a sealed chunk, of which everything but `[100, 200)` is overwritten; and that chunk.
+/// A file of 1,000 bytes, and its first sealed chunk, of which only `[100, 200)` has not been overwritten.
 fn mostly_dead(rig: &mut Rig, name: &str) -> (InodeId, ChunkId) {
     let file = rig.write_new(InodeId::ROOT, name, 1000);
     let chunk = rig.extents(file)[0].chunk;
@@ -100,7 +100,7 @@ fn what_has_changed_since_is_passed_over_and_what_has_come_is_found() {
     let new = begin(&mut rig, &[old_a, old_b]);
     let planned = left_of(&rig, new);
     assert_eq!(planned.len(), 2);
-    // Part of a is overwritten, b is cut to nothing, and c shares what a has had.
+    // Part of `a` is overwritten, `b` is truncated to nothing, and `c` shares the former data of `a`.
     let c = rig.create(InodeId::ROOT, "c").inode;
     let clone = Op::CloneRange {
         source: a,
@@ -143,7 +143,7 @@ fn a_chunk_that_is_given_up_goes_and_leaves_everything_as_it_was() {
     let before = rig.state.clone();
     rig.apply(Body::EndCompaction { chunk: new }).unwrap();
     assert_eq!(rig.state, before);
-    // Its number is not used again, so a late replica is known to be superfluous.
+    // Its ID is not reused, so a late replica is known to be obsolete.
     assert!(rig.totals().next_chunk > new);
 }
 
@@ -160,7 +160,7 @@ fn nobody_writes_to_a_chunk_that_is_gathered_and_its_nodes_cannot_leave() {
     ] {
         assert_eq!(kind_of(rig.apply(body)), Some(ErrorKind::StaleEpoch));
     }
-    // Without any other chunk on them.
+    // Leave no other chunk on these datanodes.
     rig.unlink(InodeId::ROOT, "a", None).unwrap();
     let since = Timestamp { secs: 1000, nanos: 0 };
     let leaving = Duty::Decommissioning { since, chunks: 1, bytes: 100 };

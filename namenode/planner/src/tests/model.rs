@@ -1,5 +1,5 @@
-//! A small file tree kept twice: by `apply`, and as a map from paths to bytes. Random operations, and
-//! after each one the two are compared whole, and `fsck` recounts the rows.
+//! A model test. It applies random operations to a small file tree, both with `apply` and in a map from paths to bytes.
+//! After each operation the two must be equal, and `fsck` must find the rows consistent.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use proptest::prelude::*;
 use crate::compaction::{self, Candidate, GatherPlan};
 use crate::testing::{NODES, Rig, acl, name, xattr_name};
 
-/// Few files grow beyond this, so that comparing stays cheap and writes often meet edge to edge.
+/// Few files grow beyond this, so that comparing stays cheap and writes are often adjacent.
 const FILE_MAX: usize = 100;
 
 #[derive(Clone, Debug)]
@@ -32,7 +32,7 @@ enum Step {
     Truncate(Path, u16),
     /// A range of the file, whether it reads as zeros afterwards, and whether the file may grow.
     Fallocate(Path, u16, u8, bool, bool),
-    /// From one file at an offset to another at another.
+    /// The source and the destination, each with an offset.
     Clone((Path, u16), (Path, u16), u8),
     Copies(Path, u8),
     SetXattr(Path, &'static str, u8, XattrMode),
@@ -40,27 +40,27 @@ enum Step {
     /// Sets one of `ACLS` as the access or default ACL.
     SetAcl(Path, bool, usize),
     Chmod(Path, u16),
-    /// Seals the chunk that is written to, on so many of its replicas.
+    /// Seals the open chunk with this many of its replicas.
     Seal(usize),
-    /// The session ends, in order or not; a new one begins.
+    /// The session is closed or expires, and a new one begins.
     EndSession(bool),
     ReleaseAll,
     Reclaim(u32),
     DropReplica(usize, usize),
     AddReplica(usize, usize),
-    /// Cuts a sealed chunk by a part of its length, in 256ths.
+    /// Truncates a sealed chunk by a part of its length, in 256ths.
     Cut(usize, u8),
-    /// Begins to gather what lives in some sealed chunks, one behind the other.
+    /// Begins to compact some consecutive sealed chunks.
     Gather(usize, usize),
-    /// Relocates so many extents of a compaction, or ends it if there are none.
+    /// Relocates this many extents of a compaction, or ends it if there are none.
     Relocate(usize, usize),
     EndCompaction(usize),
 }
 
-/// Lists, some of which say no more than a mode.
+/// ACLs, some of which a mode can express.
 const ACLS: [&str; 3] = ["u::rwx,u:5:rw,g::r,m::rw,o::x", "u::rwx,g::rx,o::r", "u::rwx,g::rwx,g:7:,m::rx,o::"];
 
-/// One to three names, each `a` or `b`: few enough that steps meet.
+/// One to three names, each `a` or `b`, so that steps often use the same path.
 type Path = Vec<&'static str>;
 
 #[derive(Clone, PartialEq, Debug)]
@@ -70,12 +70,12 @@ enum Node {
     File(usize),
 }
 
-/// What the tree must be.
+/// The expected tree.
 #[derive(Default)]
 struct Model {
     nodes: BTreeMap<Path, Node>,
     files: Vec<Vec<u8>>,
-    /// Of each of `files`: the attributes in `user`.
+    /// The `user` attributes of each of `files`.
     xattrs: BTreeMap<usize, BTreeMap<&'static str, u8>>,
 }
 
@@ -163,7 +163,7 @@ impl Model {
         true
     }
 
-    /// Takes out a path and all below it, as paths relative to it.
+    /// Removes a path and everything below it, and returns those nodes with relative paths.
     fn take(&mut self, path: &Path) -> Vec<(Path, Node)> {
         let taken: Vec<Path> = self.nodes.keys().filter(|other| other.starts_with(path)).cloned().collect();
         taken.iter().filter_map(|other| Some((other[path.len()..].to_vec(), self.nodes.remove(other)?))).collect()
@@ -181,11 +181,11 @@ struct System {
     open: Option<(ChunkId, u32)>,
     /// Content seen under each version of each inode.
     versions: BTreeMap<(InodeId, u64), Vec<u8>>,
-    /// The bytes of chunks that were put together from others.
+    /// The bytes of the chunks that compactions have written.
     gathered: BTreeMap<ChunkId, Vec<u8>>,
 }
 
-/// The byte that stands in a chunk at an offset, as if a client had written it there.
+/// The byte at an offset of a chunk, as if a client had written it there.
 fn byte(chunk: ChunkId, offset: u32) -> u8 {
     (chunk.0 as u32).wrapping_mul(31).wrapping_add(offset.wrapping_mul(7)) as u8 | 1
 }
@@ -207,7 +207,7 @@ impl System {
         self.inode(&path[..path.len() - 1])
     }
 
-    /// Does the request, and a second time as a retry, which must change nothing and answer the same.
+    /// Performs the request, and repeats it as a retry, which must change nothing and get the same reply.
     fn op(&mut self, op: Option<Op>) -> bool {
         let Some(op) = op else { return false };
         let ends_session = op == Op::CloseSession;
@@ -235,7 +235,7 @@ impl System {
         self.op(op)
     }
 
-    /// One command of those that may do only a piece; answers how much it did.
+    /// Runs one command that may handle only a part of its range, and returns the length that it has handled.
     fn ranged(&mut self, inode: InodeId, op: impl FnOnce(Grant) -> Op) -> usize {
         let body = self.rig.client(op(self.rig.grant(inode)), Vec::new());
         match self.rig.apply(body) {
@@ -244,7 +244,7 @@ impl System {
         }
     }
 
-    /// Writes `len` bytes at `offset`, or at the end; answers what was written.
+    /// Writes `len` bytes at `offset`, or at the end, and returns them.
     fn write(&mut self, inode: InodeId, offset: u64, len: u8, append: bool) -> Vec<u8> {
         let (chunk, at) = match self.open {
             Some(open) => open,
@@ -269,12 +269,13 @@ impl System {
         written
     }
 
-    /// What the datanodes have there.
+    /// The byte that the datanodes have at this offset.
     fn byte(&self, chunk: ChunkId, offset: u32) -> u8 {
         self.gathered.get(&chunk).map_or_else(|| byte(chunk, offset), |bytes| bytes[offset as usize])
     }
 
-    /// Begins a compaction of sealed chunks as the leader would, though more may live in them.
+    /// Begins a compaction of sealed chunks as the leader would, although they may have more live bytes than it would
+    /// accept.
     fn gather(&mut self, pick: usize, count: usize) {
         let busy = rows::compactions(&self.rig.state).unwrap();
         let lost = rows::lost_ends(&self.rig.state).unwrap();
@@ -317,7 +318,7 @@ impl System {
         let len = rows::chunk(&self.rig.state, chunk).unwrap().unwrap().len;
         match self.rig.apply(Body::Relocate { chunk, extents: extents.clone() }) {
             Ok(_) => assert!(!extents.is_empty()),
-            // Nothing left; or all of it lies behind an end that was cut.
+            // No extent is left, or all of them lie beyond a truncated end.
             Err(_) => {
                 assert!(extents.is_empty() || u64::from(len) < row.bytes(), "{extents:?} cannot be relocated");
                 self.rig.apply(Body::EndCompaction { chunk }).unwrap();
@@ -340,7 +341,7 @@ impl System {
         bytes
     }
 
-    /// The tree as the rows have it: names, kinds, bytes, hard links.
+    /// Compares the rows with the model: names, kinds, bytes and hard links.
     fn compare(&mut self, model: &Model) {
         let mut links: BTreeMap<InodeId, (u32, usize)> = BTreeMap::new();
         let mut found = 0;
@@ -422,7 +423,7 @@ fn on(chunk: ChunkId, len: u32, replicas: usize, seal: bool) -> ChunkCommit {
     ChunkCommit { chunk, epoch: dfs_proto::Epoch::FIRST, len, replicas: NODES[..replicas].to_vec(), seal }
 }
 
-/// Does one step on both sides; both must agree whether it can be done.
+/// Performs one step on both sides, which must agree on whether it succeeds.
 fn take(system: &mut System, model: &mut Model, step: &Step) {
     let last = |path: &Path| name(path[path.len() - 1]);
     match step {
@@ -474,7 +475,7 @@ fn take(system: &mut System, model: &mut Model, step: &Step) {
                 loop {
                     assert!(system.op(Some(Op::SetAttr { inode, set: set.clone(), grant: None })));
                     let reached = system.rig.attr(inode).size_bytes as usize;
-                    // In pieces, each of which leaves a file that is whole up to its end.
+                    // The truncation goes in pieces, and each leaves a file that is intact up to its end.
                     assert!(reached >= size && (reached == size || reached < file.len()));
                     file.resize(reached, 0);
                     if reached == size {
@@ -568,7 +569,7 @@ fn take(system: &mut System, model: &mut Model, step: &Step) {
                 assert_eq!(system.op(Some(op)), xattrs.remove(name).is_some());
             }
         }
-        // What the lists and modes must be to each other is recounted by `fsck`.
+        // `fsck` checks that the ACLs and the modes agree.
         Step::SetAcl(path, access, list) => {
             let op = system.inode(path).map(|inode| Op::SetXattr {
                 inode,
@@ -600,7 +601,7 @@ fn take(system: &mut System, model: &mut Model, step: &Step) {
                 system.rig.apply(Body::DropReplica { chunk, epoch: row.epoch, node }).unwrap();
             }
         }
-        // The map of the files stays what it was; which bytes can be read is another matter.
+        // The files' extents stay the same, although some of their bytes can no longer be read.
         Step::Cut(chunk, part) => {
             if let Some((chunk, row)) = system.sealed(*chunk).filter(|(_, row)| row.len > 0) {
                 let len = (u64::from(row.len) * u64::from(*part) / 256) as u32;
@@ -624,7 +625,7 @@ fn take(system: &mut System, model: &mut Model, step: &Step) {
     }
 }
 
-/// A tree to begin with, so that random steps find something from the start.
+/// An initial tree, so that random steps have something to work on from the start.
 fn seed_steps() -> Vec<Step> {
     let directories = [&["a"][..], &["a", "a"], &["b"], &["b", "a"]];
     let files = [&["a", "b"][..], &["b", "b"], &["a", "a", "b"]];
@@ -683,7 +684,7 @@ fn any_step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Applies a log in batches of the given lengths, over and over.
+/// Applies a log in batches, cycling through the given lengths.
 fn replay(log: &[Command], lengths: &[usize]) -> (MemoryView, Vec<Outcome>) {
     let (mut state, mut outcomes, mut rest) = (MemoryView::new(), Vec::new(), log);
     for length in lengths.iter().cycle() {
@@ -720,7 +721,7 @@ proptest! {
             system.compare(&model);
         }
 
-        // The same commands in batches end in the same rows and the same answers.
+        // Any division of the same commands into batches gives the same rows and the same replies.
         let (one_by_one, answers) = replay(&system.rig.log, &[1]);
         prop_assert!(one_by_one == system.rig.state);
         let (batched, batched_answers) = replay(&system.rig.log, &lengths);

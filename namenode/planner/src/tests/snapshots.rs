@@ -13,12 +13,12 @@ use crate::testing::{NODES, Rig, Watched, name};
 
 const ROOT: InodeId = InodeId::ROOT;
 
-/// Everything that a path leads to: row, attributes, and where each byte was written first.
+/// For each path: its inode, row and extended attributes, and where each byte was first written.
 type Tree = BTreeMap<String, (InodeId, InodeRow, Vec<(Vec<u8>, Vec<u8>)>, BTreeMap<u64, Byte>)>;
 
 type Byte = (ChunkId, u32);
 
-/// Where bytes of chunks that were gathered come from.
+/// Maps the bytes of compacted chunks to their origins.
 type Gathered = BTreeMap<Byte, Byte>;
 
 fn tree_in(view: &dyn View, gathered: &Gathered) -> Tree {
@@ -53,7 +53,7 @@ fn take(rig: &mut Rig, text: &str) -> SnapshotId {
     rows::snapshots_row(&rig.state).unwrap().unwrap().last
 }
 
-/// Forgets what no snapshot needs, a few rows at a time. Returns the number of rows that the search read.
+/// Deletes the pre-images that no snapshot needs, a few at a time. Returns the number of rows that the search read.
 fn sweep(rig: &mut Rig) -> usize {
     let removed = rows::snapshots_row(&rig.state).unwrap().map(|row| row.removed);
     let (mut swept, mut is_last, mut rows_read) = (Swept::default(), false, 0);
@@ -74,7 +74,7 @@ fn remove(rig: &mut Rig, text: &str) {
     rig.apply(Body::RemoveSnapshot { name: name(text) }).unwrap();
 }
 
-/// Gathers what lives of all chunks of which snapshots keep nothing, and lets files name it there.
+/// Compacts the live bytes of all chunks in which snapshots keep nothing, and relocates the files' extents.
 fn gather(rig: &mut Rig, gathered: &mut Gathered) {
     let kept: Vec<ChunkId> = rows::kept(&rig.state).unwrap().into_iter().map(|(chunk, _)| chunk).collect();
     let mut found = Vec::new();
@@ -112,13 +112,13 @@ enum Step {
         name: usize,
         is_directory: bool,
     },
-    /// Perhaps of what is open.
+    /// Removes a name. With `hold`, the file is still open.
     Remove {
         in_directory: bool,
         name: usize,
         hold: bool,
     },
-    /// Of what was removed while it was open.
+    /// Closes a file that was removed while it was open.
     Close,
     Rename {
         from: (bool, usize),
@@ -145,7 +145,7 @@ enum Step {
     RemoveSnapshot(usize),
     Sweep,
     Gather,
-    /// Of a file, to one behind it or in front.
+    /// Clones from one file into another.
     Clone {
         from: (bool, usize),
         to: (bool, usize),
@@ -171,7 +171,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// What may be refused, as in life, is. The names are few, so that the same one is made again and again.
+/// Some steps are refused, as they would be in real use. There are few names, so each is created many times.
 fn run(
     rig: &mut Rig,
     directory: InodeId,
@@ -238,7 +238,7 @@ fn run(
         Step::RemoveSnapshot(_) => {}
         Step::Sweep => {
             sweep(rig);
-            // Nothing stays of which no snapshot has anything.
+            // Nothing that no snapshot needs may remain.
             let mut needed: Vec<ChunkId> = Vec::new();
             for (snapshot, _) in taken {
                 let past = Past::open(&rig.state, *snapshot).map_err(|_| "gone").unwrap();
@@ -291,7 +291,7 @@ proptest! {
                 prop_assert_eq!(seen, tree_in(then, &gathered), "{:?} after {:?}", snapshot, step);
             }
         }
-        // Without snapshots nothing is left of them.
+        // Removing all snapshots must leave none of their rows.
         for (snapshot, _) in taken {
             let name = rows::snapshot(&rig.state, snapshot).unwrap().unwrap().name;
             rig.apply(Body::RemoveSnapshot { name }).unwrap();
@@ -329,7 +329,7 @@ fn what_is_new_since_a_snapshot_costs_it_one_row_each() {
         rig.set_xattr(file, "user.x", b"1").unwrap();
     }
     assert_eq!(rows_in(&rig.state, Table::Past) - before, 4);
-    // And nothing of it is kept when it goes.
+    // Nothing of it is kept when it is removed.
     rig.unlink(directory, "a", None).unwrap();
     assert_eq!(rows_in(&rig.state, Table::Kept), 0);
 }
@@ -343,7 +343,7 @@ fn names_that_come_and_go_leave_no_note() {
         rig.unlink(ROOT, "spool", None).unwrap();
         rows_in(&rig.state, Table::Past)
     };
-    // That the directory has changed is one.
+    // The one pre-image is that of the changed directory.
     assert_eq!((left(), left()), (1, 1));
 }
 

@@ -144,7 +144,7 @@ impl World {
         assert!((0..100).any(|_| !self.step()), "the leader does not come to an end");
     }
 
-    /// Whether every chunk that is needed can be read or decoded after the loss of any so many datanodes.
+    /// Whether every needed chunk can be read or decoded after the loss of any `losses` datanodes.
     fn survives(&self, losses: u32) -> bool {
         let view = &self.rig.state;
         (0_u32..1 << NODES.len()).filter(|lost| lost.count_ones() == losses).all(|lost| {

@@ -1,5 +1,5 @@
-//! Lets moves yield to clients (`namenode/consistency/storage.md`, "Pacing"). The rest lies between two orders, so a move
-//! that waits holds nothing on a datanode, and no share of the planner's copy budget.
+//! Makes balancing yield to clients (`namenode/consistency/storage.md`, "Pacing"). The pause falls between two orders,
+//! so a waiting move holds no resources on a datanode, and no share of the planner's copy budget.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -90,7 +90,7 @@ mod tests {
     const TARGET: NodeId = NodeId(2);
     const TICK: Duration = Duration::from_secs(1);
 
-    /// The passes, one per tick, that defer the next move after a copy of so many `ticks`. Clients have sent `requests`
+    /// The passes, one per tick, that defer the next move after a copy that took `ticks`. Clients have sent `requests`
     /// to its source and its target.
     async fn deferred(moves: bool, ticks: u32, requests: [u64; 2]) -> u32 {
         let (board, chunk, since) = (Board::default(), ChunkId(1), Instant::now());

@@ -1,4 +1,4 @@
-//! What the board keeps for the console's repair map.
+//! The part of the repair state that feeds the console's repair map.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -50,7 +50,7 @@ fn a_change_waits_for_everybody_else_who_remembers_and_tells_its_own_session_in_
     assert_eq!(watches.table.lock().by_request[&request(A)].own, [DIR]);
     watches.done(B, life_b, 1);
     assert!(is_settled(&watches, now));
-    // B watches no more: A's next change does not concern it.
+    // B no longer watches, so A's next change does not concern it.
     change(&watches, request(A), now);
     assert!(to_b.try_recv().is_err());
     // A still watches what it changed itself.
@@ -165,7 +165,7 @@ fn what_was_read_before_it_was_noted_is_as_good_only_if_nothing_was_being_writte
     assert_eq!(watches.writes(), after);
     watches.clear();
     assert_ne!(watches.writes(), after);
-    // What is being written all the time is not noted.
+    // An inode that is being written gets no cache registration.
     let inodes = [DIR];
     let notices =
         watches.about_to_change([Changed { request: None, inodes: &inodes, parents: Vec::new() }].into_iter(), now);

@@ -66,10 +66,10 @@ impl Latest {
         Some(handle)
     }
 
-    /// Writes the changes and the mark in one batch, so that the rows never say anything else than what
-    /// the mark says has been applied. Not synced: after a crash the log is applied again from the mark.
+    /// Writes the changes and the mark in one batch, so that the rows always match the mark. The write is not synced:
+    /// after a crash, the log is applied again from the mark.
     ///
-    /// `check`: the log asks at this entry, and before these changes, for the hash of the state.
+    /// `check` is the index of an entry that asks for the hash of the state before these changes.
     pub fn write(self, changes: &[Change], mark: &[u8], check: Option<u64>) -> Result<(), StoreError> {
         let Latest { generation, read, options, hash } = self;
         let read = read.into_inner();

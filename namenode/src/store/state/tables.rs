@@ -5,12 +5,13 @@ use rocksdb::{DBCompressionType, Options};
 use crate::store::tuning::Resources;
 use crate::store::{StoreError, db};
 
-/// A step of a scan that has to pass over so many deleted rows in memory has them written to a table file. There they
-/// make for a compaction, which removes them for good: where rows come and go, like the extents of a file that is
-/// written over again and again, each scan would pass over all that ever were.
+/// If one step of a scan skips this many deleted rows in a memtable, RocksDB flushes it. The table file then triggers a
+/// compaction, which removes them for good. Otherwise scans would skip every row that ever existed where rows come and
+/// go, such as the extents of a file that is overwritten repeatedly.
 pub const DELETED_IN_THE_WAY: usize = 500;
 
-/// A table file is compacted soon if so many of so many rows in a row are deleted ones, or this part of all.
+/// A table file is compacted soon if it has enough deleted rows within a window of this many rows, or a large enough
+/// share of them overall.
 const DELETED_WINDOW: usize = 4096;
 const DELETED_IN_WINDOW: usize = 1024;
 const DELETED_RATIO: f64 = 0.25;
@@ -34,14 +35,14 @@ pub fn replica_lists(resources: &Resources) -> Result<Options, StoreError> {
 }
 
 fn common(resources: &Resources) -> Result<Options, StoreError> {
-    // By its name, since it has no function yet.
+    // The option is set by name, because the Rust binding has no setter for it yet.
     let trigger = format!("memtable_op_scan_flush_trigger={DELETED_IN_THE_WAY}");
     let table = crate::store::options().get_options_from_string(trigger);
     let mut table = table.map_err(db("cannot configure the metadata store"))?;
     table.set_block_based_table_factory(&resources.block_options());
     table.set_compression_type(DBCompressionType::Lz4);
     table.set_write_buffer_size(32 << 20);
-    // Most rows that are looked for before they are written are new. Ten bits for each row of a full buffer.
+    // Most rows that are looked up before a write are new. The filter has ten bits for each row of a full memtable.
     table.set_memtable_whole_key_filtering(true);
     table.set_memtable_prefix_bloom_ratio(0.01);
     Ok(table)

@@ -31,7 +31,7 @@ const GIVEN_UP_WHEN_FULL: Duration = Duration::from_secs(4);
 const NODES_EACH: usize = 3;
 /// The plans of all compactions in progress are read whenever one begins, and each has up to 100 KB.
 const UNDER_WAY_MAX: usize = 64;
-/// Chunks that one datanode is given to write at a time.
+/// The most chunks that one datanode writes at a time.
 pub(super) const PER_NODE_MAX: usize = 2;
 
 /// A full backlog evicts the chunks that have not been compacted this long after their timers.
@@ -72,7 +72,7 @@ fn wanted<'a>(plan: &GatherPlan, avoid: &'a [NodeId]) -> Wanted<'a> {
     Wanted { bytes, avoid, ..Wanted::chunk(usize::from(plan.target)) }
 }
 
-/// What the worker remembers during one term.
+/// The worker's search state during one term.
 pub struct Search {
     began: Instant,
     mostly_dead: Backlog,
@@ -108,7 +108,7 @@ impl Search {
         self.failures += 1;
     }
 
-    /// Takes in that changes were lost, if they were.
+    /// Records that hints about changed chunks were lost, if they were.
     pub fn note_losses(&mut self, hinted: &Hinted) {
         if hinted.incomplete {
             self.mostly_dead.rescan();
@@ -120,7 +120,7 @@ impl Search {
         self.mostly_dead.wants_scan() || self.small.wants_scan()
     }
 
-    /// Takes in what has changed, and plans as many compactions as may start. `view` must be no older than `hinted` and
+    /// Processes the changes, and plans as many compactions as may start. `view` must be no older than `hinted` and
     /// `index`.
     pub fn look(
         &mut self,

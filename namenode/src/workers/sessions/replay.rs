@@ -52,7 +52,7 @@ pub(super) async fn advance(namenode: &Namenode, session: SessionId) -> Result<P
     Ok(Progress::Ended)
 }
 
-/// The inodes that the replay needs. A step can write to a nameless file, or give it a name.
+/// The inodes that the replay needs. A step can write to an unlinked file, or give it a name.
 fn named_inodes(records: &[Record]) -> BTreeSet<InodeId> {
     let mut inodes = BTreeSet::new();
     for step in records.iter().flat_map(|record| &record.steps) {

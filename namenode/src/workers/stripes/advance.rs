@@ -19,7 +19,8 @@ use tracing::info;
 use super::Pass;
 use crate::leader::{Progress, Task};
 
-/// Active stripes in one pass. There are more only if many cannot be dissolved because too many members are lost.
+/// The most active stripes in one pass. There are more only if many cannot be dissolved because too many members are
+/// lost.
 const ACTIVE_MAX: usize = 1024;
 /// Outdated stripes that wait for their turn in memory.
 const OUTDATED_MAX: usize = 1024;

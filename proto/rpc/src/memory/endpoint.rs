@@ -1,3 +1,5 @@
+//! The endpoints of the in-memory network, and their handshake.
+
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -14,7 +16,7 @@ use crate::error::RpcError;
 use crate::tls::Tls;
 use crate::transport::client_idle;
 
-/// Pause before a handshake is sent again, doubled each time.
+/// The pause before a handshake is retransmitted. It doubles each time.
 const AGAIN: Duration = Duration::from_millis(200);
 
 #[derive(Clone)]
@@ -26,20 +28,20 @@ struct Bound {
     tls: Tls,
     listener: Option<Arc<Listener>>,
     incoming: tokio::sync::Mutex<mpsc::Receiver<Incoming>>,
-    /// What ends with the endpoint; those that are over are taken out when others come.
+    /// The connections that end with the endpoint. Finished ones are removed when new ones are added.
     connections: Mutex<Vec<Weak<Handle>>>,
     closed: AtomicBool,
 }
 
-/// Where others knock.
+/// Receives the connection attempts to one address.
 pub(super) struct Listener {
     planes: Vec<Plane>,
     tls: Tls,
-    /// `None` when nobody new is wanted.
+    /// `None` once the endpoint accepts no more connections.
     queue: Mutex<Option<mpsc::Sender<Incoming>>>,
 }
 
-/// What the one who dials has sent.
+/// A connection attempt, as the connecting side has sent it.
 pub(crate) struct Incoming {
     addr: SocketAddr,
     plane: Plane,
@@ -49,7 +51,7 @@ pub(crate) struct Incoming {
 
 impl Incoming {
     pub fn refuse(self, reason: &str) {
-        // Whoever dialled may have given up.
+        // The connecting side may have given up.
         let _ = self.answer.send(Err(reason.to_owned()));
     }
 
@@ -107,7 +109,7 @@ impl Endpoint {
                 return Err("the endpoint is closed".into());
             }
             tokio::time::sleep(bound.fabric.draw_delay(bound.addr.ip(), to)).await;
-            // A hello that nobody hears, or whose answer nobody hears, is sent again.
+            // If the hello or its reply is lost, the hello is retransmitted.
             let heard = !bound.fabric.is_cut(bound.addr.ip(), to) && !bound.fabric.is_cut(to, bound.addr.ip());
             match bound.fabric.listener(target.addr) {
                 Some(listener) if heard && bound.fabric.admits(bound.addr, target.addr) => break listener,
@@ -154,7 +156,7 @@ impl Endpoint {
         let (theirs, ours) = Connection::pair(&bound.fabric, [incoming.addr, bound.addr], idle);
         self.keep(&ours);
         let plane = incoming.plane;
-        // Whoever dialled may have given up: the line then ends with the half that is dropped here.
+        // The connecting side may have given up. The connection then ends with the half that is dropped here.
         let _ = incoming.answer.send(Ok(theirs));
         Ok((ours, peer, plane))
     }
@@ -190,7 +192,7 @@ impl Bound {
     }
 }
 
-/// What still runs lives on, as with a socket.
+/// Existing connections continue, as they do with a real socket.
 impl Drop for Bound {
     fn drop(&mut self) {
         if let Some(listener) = &self.listener {

@@ -1,3 +1,5 @@
+//! The machines of the in-memory network, and the links between them.
+
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -17,11 +19,10 @@ use crate::endpoint::Target;
 use crate::error::RpcError;
 use crate::network::Network;
 
-/// How long a packet takes one way, unless it was said otherwise. Timers go by the millisecond, so it takes one at
-/// least.
+/// The default one-way delay of a packet. Timers have a resolution of one millisecond, so a packet takes at least that.
 const DELAY: Range<Duration> = Duration::ZERO..Duration::from_millis(2);
 
-/// When what was lost is sent again after a cut: the pauses between tries have grown with its length.
+/// The delay of a retransmission after a link is restored. It simulates the backoff that has grown during the cut.
 const AGAIN: Range<Duration> = Duration::from_millis(20)..Duration::from_millis(700);
 
 /// Machines and the links between them. Clones share it.
@@ -30,14 +31,14 @@ pub struct Fabric(Arc<Inner>);
 
 struct Inner {
     state: Mutex<State>,
-    /// Counts what was cut and mended.
+    /// Counts the cuts and repairs of links.
     changes: watch::Sender<u64>,
 }
 
 struct State {
     dice: StdRng,
     listeners: HashMap<SocketAddr, Weak<Listener>>,
-    /// From, to.
+    /// The cut links, as source and destination.
     cut: HashSet<(IpAddr, IpAddr)>,
     delays: HashMap<(IpAddr, IpAddr), Range<Duration>>,
     interfaces: HashMap<IpAddr, Interface>,
@@ -120,7 +121,7 @@ impl Simulated {
 }
 
 impl Fabric {
-    /// A network whose delays follow from `seed`.
+    /// A network whose random delays are determined by `seed`.
     pub fn new(seed: u64) -> Fabric {
         let state = State {
             dice: StdRng::seed_from_u64(seed),
@@ -138,12 +139,12 @@ impl Fabric {
         Fabric(Arc::new(Inner { state: Mutex::new(state), changes: watch::Sender::new(0) }))
     }
 
-    /// The network as the machine with this address has it.
+    /// The network as seen from the machine with this address.
     pub fn host(&self, ip: IpAddr) -> Network {
         Network::Memory(Host { fabric: self.clone(), ip })
     }
 
-    /// Nothing that `from` sends arrives at `to` any more. The other way is another link.
+    /// Cuts the link from `from` to `to`. The opposite direction is a separate link.
     pub fn cut(&self, from: IpAddr, to: IpAddr) {
         self.change(|state| {
             state.cut.insert((from, to));
@@ -163,12 +164,12 @@ impl Fabric {
         });
     }
 
-    /// From here on packets take so long from `from` to `to`.
+    /// Sets the delay of packets from `from` to `to`.
     pub fn delay(&self, from: IpAddr, to: IpAddr, time: Range<Duration>) {
         self.0.state.lock().delays.insert((from, to), time);
     }
 
-    /// All links take what they took in the beginning.
+    /// Restores the default delay of all links.
     pub fn delay_as_usual(&self) {
         self.0.state.lock().delays.clear();
     }
@@ -220,7 +221,7 @@ impl Fabric {
         state.draw(range)
     }
 
-    /// Returns when what was sent from `from` to `to` arrives: at once, or some time after the link is mended.
+    /// Waits until a packet from `from` can reach `to`: at once, or some time after the link is restored.
     pub(super) async fn arrives(&self, from: IpAddr, to: IpAddr) {
         let mut changes = self.0.changes.subscribe();
         while self.is_cut(from, to) {
@@ -292,7 +293,7 @@ impl State {
     }
 }
 
-/// A machine of a network in memory.
+/// A machine on an in-memory network.
 #[derive(Clone)]
 pub struct Host {
     pub(super) fabric: Fabric,

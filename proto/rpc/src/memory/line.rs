@@ -1,3 +1,5 @@
+//! A connection on the in-memory network.
+
 use std::collections::VecDeque;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -16,7 +18,7 @@ use super::stream::{Pipe, RecvStream, SendStream};
 use crate::error::RpcError;
 use crate::transport::STREAMS_MAX;
 
-/// How often each side asks itself whether it still hears the other one.
+/// How often each side checks for an idle timeout.
 const TICK: Duration = Duration::from_millis(500);
 
 /// Shorter messages do not queue behind the data of other connections.
@@ -31,11 +33,11 @@ pub(super) struct Handle {
     side: usize,
 }
 
-/// What the two sides share: 0 has dialled, 1 was dialled.
+/// The state that both sides share. Side 0 has connected, and side 1 has accepted.
 struct Line {
     fabric: Fabric,
     addrs: [SocketAddr; 2],
-    /// What each side sends goes in here. The streams' windows and their number bound it.
+    /// The packets that each side sends. The number of streams and their windows bound these queues.
     ways: [mpsc::UnboundedSender<(Instant, Packet)>; 2],
     ends: [End; 2],
 }
@@ -52,14 +54,14 @@ struct End {
     received: AtomicU64,
 }
 
-/// A stream that the peer has opened: what it sends, what it hears, and its place among those it may open.
+/// A stream that the peer has opened: its two directions, and its slot in the peer's limit on streams.
 struct Opened {
     to_us: Arc<Pipe>,
     from_us: Arc<Pipe>,
     place: Arc<OwnedSemaphorePermit>,
 }
 
-/// What one side tells the other.
+/// A message from one side to the other.
 pub(super) enum Packet {
     Opened {
         to_peer: Arc<Pipe>,
@@ -70,7 +72,7 @@ pub(super) enum Packet {
     Finish(Arc<Pipe>),
     Reset(Arc<Pipe>),
     Stop(Arc<Pipe>),
-    /// So many more bytes may be sent.
+    /// The receiver allows this many more bytes.
     Credit(Arc<Pipe>, usize),
     Close(String),
 }
@@ -164,7 +166,7 @@ impl Handle {
         }
     }
 
-    /// Ended when this side knows that the connection is over.
+    /// Cancelled when this side knows that the connection has ended.
     pub fn closed(&self) -> &CancellationToken {
         &self.end().closed
     }
@@ -177,7 +179,8 @@ impl Handle {
     pub fn close(&self, reason: &str) {
         let end = self.end();
         if end.why.set("closed by this side".to_owned()).is_ok() {
-            // First the word, and then the end: whoever carries it stops when nothing is left to carry.
+            // Queue the close packet before closing, because the carrying task stops when this side is closed and its
+            // queue is empty.
             self.line.send(self.side, Packet::Close(reason.to_owned()));
             end.closed.cancel();
         }
@@ -204,7 +207,7 @@ impl End {
     }
 
     fn close(&self, reason: &str) {
-        // The first reason stands.
+        // The first reason is kept.
         if self.why.set(reason.to_owned()).is_ok() {
             self.closed.cancel();
         }
@@ -231,7 +234,7 @@ impl Line {
             Packet::Data(_, bytes) if bytes.len() >= QUEUED_MIN => self.fabric.transmit(from, to, bytes.len()),
             _ => Instant::now(),
         };
-        // The task that carries it has ended with both sides.
+        // This fails only if both sides, and with them the carrying task, have ended.
         let _ = self.ways[side].send((sent + delay, packet));
     }
 
@@ -260,7 +263,7 @@ impl Line {
     }
 }
 
-/// Brings what `from` sends to the other side, in its order.
+/// Delivers the packets of side `from` to the other side, in order.
 async fn carry(line: Arc<Line>, from: usize, mut sent: mpsc::UnboundedReceiver<(Instant, Packet)>) {
     let to = 1 - from;
     let (from_ip, to_ip) = (line.addrs[from].ip(), line.addrs[to].ip());
@@ -268,7 +271,7 @@ async fn carry(line: Arc<Line>, from: usize, mut sent: mpsc::UnboundedReceiver<(
         let (at, packet) = tokio::select! {
             biased;
             Some(next) = sent.recv() => next,
-            // What it has sent before it closed has been carried.
+            // All packets that it sent before it closed have been delivered.
             () = line.ends[from].closed.cancelled() => return,
         };
         let arrives = async {
@@ -277,14 +280,14 @@ async fn carry(line: Arc<Line>, from: usize, mut sent: mpsc::UnboundedReceiver<(
         };
         tokio::select! {
             () = arrives => line.deliver(to, packet),
-            // Nobody is there to hear it.
+            // The receiving side has closed.
             () = line.ends[to].closed.cancelled() => {}
         }
     }
 }
 
-/// Ends a side that has heard nothing for `idle`. Whoever lives says something every second, which is not sent here but
-/// taken as said; and whoever knows nothing of the connection any more says that to a peer that speaks to it.
+/// Closes a side that has received nothing for `idle`. Keep-alives are not sent, but are assumed every second from a
+/// live peer. A side that has forgotten the connection resets a peer that can reach it.
 async fn listen_for_silence(line: Arc<Line>, idle: Duration) {
     let mut ticks = tokio::time::interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

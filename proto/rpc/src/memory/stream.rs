@@ -1,3 +1,5 @@
+//! A stream on the in-memory network, with flow control.
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -9,11 +11,10 @@ use super::line::{Handle, Packet};
 use crate::error::RpcError;
 use crate::transport::STREAM_WINDOW;
 
-/// Read bytes are made known to the sender when they are that many: a packet for each read would cost more than it
-/// tells.
+/// The receiver grants credit after it has read this many bytes. A packet for each read would be too expensive.
 const CREDIT: usize = STREAM_WINDOW as usize / 8;
 
-/// One direction of a stream: what its two ends know.
+/// The state of both ends of one direction of a stream.
 pub(super) struct Pipe {
     state: Mutex<State>,
     changed: Notify,
@@ -32,7 +33,7 @@ struct State {
     // At the receiver.
     arrived: VecDeque<Bytes>,
     ending: Option<Ending>,
-    /// Bytes read that the sender has not been told of.
+    /// The bytes that were read and not yet credited to the sender.
     read: usize,
     /// The reader has seen the end, or wants no more.
     read_to_end: bool,
@@ -76,7 +77,7 @@ impl Pipe {
         });
     }
 
-    /// What has not been read is lost with it.
+    /// A reset discards the unread bytes.
     pub fn reset_arrived(&self) {
         self.change(|state| {
             state.arrived.clear();
@@ -97,13 +98,13 @@ impl Pipe {
         self.changed.notify_waiters();
     }
 
-    /// Waits until `found` finds something; `None` if the connection ends before.
+    /// Waits until `found` returns a value. Returns `None` if the connection ends first.
     async fn when<T>(&self, line: &Handle, mut found: impl FnMut(&mut State) -> Option<T>) -> Option<T> {
         loop {
             let changed = self.changed.notified();
             tokio::pin!(changed);
             changed.as_mut().enable();
-            // Looked at first: what is there stays there when the connection ends.
+            // Check this first. Data that has arrived stays readable after the connection ends.
             let over = line.closed().is_cancelled();
             let now = found(&mut self.state.lock());
             if now.is_some() || over {
@@ -120,7 +121,7 @@ impl Pipe {
 pub(crate) struct SendStream {
     line: Arc<Handle>,
     pipe: Arc<Pipe>,
-    /// Of a stream that the peer has opened.
+    /// The slot of a stream that the peer has opened.
     _place: Option<Arc<OwnedSemaphorePermit>>,
 }
 
@@ -167,7 +168,7 @@ impl SendStream {
 
     pub fn reset(&mut self) {
         let mut state = self.pipe.state.lock();
-        // Also after a finish, whose bytes may be under way.
+        // This also applies after a finish, whose bytes may still be in flight.
         if !state.all_arrived {
             state.over = true;
             self.line.send(Packet::Reset(self.pipe.clone()));
@@ -192,7 +193,7 @@ impl RecvStream {
         RecvStream { line, pipe, _place: place }
     }
 
-    /// Whatever has arrived next, at most `max` bytes; `None` at the end.
+    /// The next received bytes, at most `max`, or `None` at the end.
     pub async fn read(&mut self, max: usize) -> Result<Option<Bytes>, RpcError> {
         let next = self.pipe.when(&self.line, |state| {
             if state.read_to_end {

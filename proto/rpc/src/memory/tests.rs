@@ -19,7 +19,7 @@ use crate::{
 const NAMENODE: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 1));
 const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 0, 0, 7));
 const PORT: u16 = 7000;
-/// Of the meta plane.
+/// The idle timeout of the meta plane.
 const IDLE: Duration = Duration::from_secs(6);
 
 /// A namenode that accepts the meta plane, a client, and the network between them.
@@ -132,7 +132,7 @@ async fn a_cut_that_is_mended_in_time_loses_nothing() {
     let waited = timeout(IDLE - Duration::from_secs(2), arrives.recv::<u64>()).await;
     assert!(waited.is_err(), "nothing passes a cut link");
     net.fabric.mend(CLIENT, NAMENODE);
-    // The read that was given up had taken nothing.
+    // The cancelled read has consumed nothing.
     assert_eq!(timeout(IDLE, arrives.recv::<u64>()).await.unwrap().unwrap(), 7);
     assert!(!client.is_closed() && !namenode.is_closed());
 }
@@ -148,7 +148,7 @@ async fn a_connection_ends_when_nothing_is_heard_for_too_long() {
     let took = begun.elapsed();
     assert!(took >= IDLE - Duration::from_secs(1) && took <= IDLE + Duration::from_secs(1), "{took:?}");
     assert!(client.is_closed() && send.send(&1u64).await.is_err());
-    // The namenode has heard the client all the time, and then hears no more.
+    // The namenode has received the client's packets until now, and then times out.
     assert!(timeout(2 * IDLE, arrives.recv::<u64>()).await.unwrap().is_err());
     assert!(namenode.is_closed());
     let error = net.client.connect(&target()).await.unwrap_err();
@@ -196,7 +196,7 @@ async fn the_wrong_node_plane_or_authority_is_refused() {
     let files = TlsFiles { ca: file("ca.pem"), cert: file("admin7.pem"), key: file("admin7.key") };
     let stranger = Endpoint::client(&net.fabric.host(CLIENT), &Tls::load(&files).unwrap()).unwrap();
     assert!(stranger.connect(&target()).await.is_err());
-    // And the namenode is not the one that somebody of another authority means.
+    // A client of another authority does not accept the namenode either.
     let other = Endpoint::client(&net.fabric.host(CLIENT), &tls(&elsewhere, &theirs, Role::Client, 7)).unwrap();
     assert!(other.connect(&target()).await.is_err());
     assert!(net.client.connect(&target()).await.is_ok());
@@ -230,7 +230,7 @@ async fn streams_under_way_are_limited() {
         streams.push(stream(&client, &namenode).await);
     }
     assert!(timeout(IDLE, client.open()).await.is_err());
-    // The other side's are counted apart.
+    // The other side's streams have their own limit.
     namenode.open().await.unwrap();
     streams.pop();
     timeout(IDLE, client.open()).await.unwrap().unwrap();
@@ -323,7 +323,7 @@ async fn clocks_follow_virtual_time_and_other_threads_hold_it_up() {
         reply.send(()).unwrap();
         drop(working);
     });
-    // Without it this would be over at once.
+    // Without `OtherThread`, this would time out at once.
     timeout(Duration::from_millis(1), answer).await.unwrap().unwrap();
     thread.join().unwrap();
 }

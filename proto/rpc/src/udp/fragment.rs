@@ -1,37 +1,38 @@
-//! Packets of QUIC that are longer than the network's datagrams: cut into fragments, and put together again
-//! (PROTOCOL.md, section 1.1). What QUIC costs it costs for each packet, and hardly more for a long one.
+//! Splits QUIC packets that are longer than the network's datagrams into fragments, and reassembles them (PROTOCOL.md,
+//! section 1.1). QUIC's cost is per packet, and is hardly higher for a long one.
 //!
-//! Nothing here is trusted and nothing sent again. A packet that lacks a fragment is lost, one with a wrong fragment does
-//! not decrypt, and QUIC deals with both.
+//! This layer trusts nothing and retransmits nothing. A packet that lacks a fragment is lost, and one with a wrong
+//! fragment fails to decrypt. QUIC handles both cases.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
 
 use quinn::udp::EcnCodepoint;
 
-/// Bytes of the longest packet: eleven fragments fill their datagrams on Ethernet, and four such packets a train. It has to
-/// stay below 16,384, beyond which quinn panics for a packet with a long header.
+/// The longest packet. Its eleven fragments fill their datagrams on Ethernet, and four such packets fill a GSO batch.
+/// It must stay below 16,384, beyond which quinn panics for a packet with a long header.
 pub const PACKET_MAX: u16 = 11 * (1472 - HEADER_LEN as u16);
 
 pub(crate) const HEADER_LEN: usize = 10;
 
-/// The first byte of a fragment. That of a packet has one of the two highest bits set (RFC 9000, section 17).
+/// The first byte of a fragment. The first byte of a QUIC packet has one of the two highest bits set (RFC 9000, section
+/// 17).
 const MARK: u8 = 0x1f;
 
-/// Fragments of one packet: enough for the longest in the shortest datagrams.
+/// The most fragments of one packet, which is enough for the longest packet in the shortest datagrams.
 const FRAGMENTS_MAX: usize = 16;
 
-/// Packets that wait for fragments, of all peers together: 4 MiB. Those of one packet are sent in one go, so this is how
-/// many senders may be mixed up at one moment.
+/// The most incomplete packets of all peers together, which take 4 MiB. A packet's fragments are sent together, so this
+/// is the number of senders whose fragments may interleave.
 const INCOMPLETE_MAX: usize = 256;
 
-/// What all fragments of a packet say of it.
+/// The description of a packet that each of its fragments carries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Cut {
     number: u32,
-    /// Bytes of the packet.
+    /// The packet's length.
     len: u16,
-    /// Bytes of it in each fragment but the last.
+    /// The packet's bytes in each fragment except the last.
     stride: u16,
 }
 
@@ -42,7 +43,8 @@ impl Cut {
         [MARK, index, n0, n1, n2, n3, l0, l1, s0, s1]
     }
 
-    /// With the fragment's index and its bytes, without padding; `None` if it cannot be a fragment.
+    /// Also returns the fragment's index and its bytes without padding. Returns `None` if the datagram is not a valid
+    /// fragment.
     fn parse(datagram: &[u8]) -> Option<(Cut, usize, &[u8])> {
         let (&[MARK, index, n0, n1, n2, n3, l0, l1, s0, s1], rest) = datagram.split_first_chunk()? else { return None };
         let (len, stride) = (u16::from_le_bytes([l0, l1]), u16::from_le_bytes([s0, s1]));
@@ -63,9 +65,10 @@ pub(super) fn is_fragment(datagram: &[u8]) -> bool {
     datagram.first() == Some(&MARK)
 }
 
-/// Bytes of the longest datagram on a route that carries `datagram_max`: no more than makes the fragments of the longest packet
-/// equal, as only equal ones leave in one call. No packet that stays whole is longer either, but for the 1,200 bytes that every
-/// path carries: so a probe that arrives in fragments speaks for all shorter packets.
+/// The datagram size for a route that carries `datagram_max` bytes. It is the size at which the fragments of the
+/// longest packet are equal, because only equal datagrams can leave in one call. No unfragmented packet is longer
+/// either, except for the 1,200 bytes that every path carries. An MTU probe that arrives in fragments therefore
+/// validates all shorter packets too.
 pub(crate) fn datagram_len(datagram_max: usize) -> usize {
     let longest = usize::from(PACKET_MAX);
     if datagram_max >= longest {
@@ -74,15 +77,16 @@ pub(crate) fn datagram_len(datagram_max: usize) -> usize {
     HEADER_LEN + longest.div_ceil(longest.div_ceil(datagram_max - HEADER_LEN))
 }
 
-/// One datagram of a packet, in the order of its parts.
+/// The parts of one fragment's datagram, in order.
 pub(super) struct Fragment<'a> {
     pub header: [u8; HEADER_LEN],
     pub bytes: &'a [u8],
-    /// Makes a last one that is nearly as long as the others their equal.
+    /// Pads the last fragment to the length of the others, if it is nearly that long.
     pub padding: &'static [u8],
 }
 
-/// Cuts a packet of at most [`PACKET_MAX`] bytes for datagrams of `datagram_len`. `number` tells it from the sender's others.
+/// Splits a packet of at most [`PACKET_MAX`] bytes into datagrams of `datagram_len`. `number` distinguishes it from the
+/// sender's other packets.
 pub(super) fn cut(packet: &[u8], number: u32, datagram_len: usize) -> impl Iterator<Item = Fragment<'_>> {
     const PADDING: &[u8] = &[0; FRAGMENTS_MAX];
     let stride = datagram_len - HEADER_LEN;
@@ -93,15 +97,15 @@ pub(super) fn cut(packet: &[u8], number: u32, datagram_len: usize) -> impl Itera
     })
 }
 
-/// Packets of `stride` bytes each and `len` together, which were made of `taken` bytes of datagrams.
+/// Reassembled packets of `stride` bytes each and `len` bytes in total, which consumed `taken` bytes of datagrams.
 pub(crate) struct Joined {
     pub len: usize,
     pub stride: usize,
     pub taken: usize,
 }
 
-/// Puts packets of one length together as long as these datagrams are all their fragments in order, as they mostly are: that
-/// spares them the way through a [`Reassembly`]. `room` has as many bytes as the datagrams.
+/// Reassembles packets of equal length, as long as the datagrams are all their fragments in order. That is the usual
+/// case, and it avoids a [`Reassembly`]. `room` must be as long as the datagrams.
 pub(crate) fn join<'a>(mut datagrams: impl Iterator<Item = &'a [u8]>, room: &mut [u8]) -> Option<Joined> {
     let (stride, taken) = join_one(&mut datagrams, room)?;
     let mut joined = Joined { len: stride, stride, taken };
@@ -114,7 +118,7 @@ pub(crate) fn join<'a>(mut datagrams: impl Iterator<Item = &'a [u8]>, room: &mut
     Some(joined)
 }
 
-/// Returns the bytes of the packet, and those of its datagrams.
+/// Returns the length of the packet, and the total length of its datagrams.
 fn join_one<'a>(datagrams: impl Iterator<Item = &'a [u8]>, room: &mut [u8]) -> Option<(usize, usize)> {
     let (mut first, mut len, mut taken) = (None, 0, 0);
     for (expected, datagram) in datagrams.enumerate() {
@@ -134,9 +138,9 @@ fn join_one<'a>(datagrams: impl Iterator<Item = &'a [u8]>, room: &mut [u8]) -> O
 /// The packets of which some fragments have arrived at one socket.
 #[derive(Default)]
 pub(crate) struct Reassembly {
-    /// In the order in which they began.
+    /// The oldest is first.
     incomplete: VecDeque<Incomplete>,
-    /// The packet that was completed last, and then memory for the next one.
+    /// Holds the last completed packet, and is then reused for the next one.
     spare: Vec<u8>,
 }
 
@@ -150,8 +154,8 @@ struct Incomplete {
 }
 
 impl Reassembly {
-    /// Takes in a fragment. Returns the packet that is complete with it, marked as congested if any of its fragments was
-    /// (RFC 3168, section 5.3). What is no sound fragment is dropped.
+    /// Adds a fragment, and returns the packet that it completes, if any. The packet is marked as congested if any of
+    /// its fragments was (RFC 3168, section 5.3). An invalid fragment is dropped.
     pub fn add(
         &mut self,
         from: SocketAddr,
@@ -175,7 +179,7 @@ impl Reassembly {
         Some((&self.spare[..cut.len.into()], packet.ecn))
     }
 
-    /// Makes room for a packet, at the expense of the one that has waited longest; returns its place.
+    /// Starts a new incomplete packet, evicting the oldest if necessary, and returns its index.
     fn begin(&mut self, from: SocketAddr, cut: Cut, ecn: Option<EcnCodepoint>) -> usize {
         let given_up = if self.incomplete.len() == INCOMPLETE_MAX { self.incomplete.pop_front() } else { None };
         let mut bytes = given_up.map_or_else(|| std::mem::take(&mut self.spare), |packet| packet.bytes);
@@ -270,7 +274,7 @@ mod tests {
             prop_assert!(expected == arrived.collect());
         }
 
-        /// Its memory has held somebody else's packet before.
+        /// The buffer has held another peer's packet before.
         #[test]
         fn whatever_a_stranger_sends_makes_packets_of_his_own_bytes_only(
             len in prop_oneof![0..200u16, any::<u16>()],

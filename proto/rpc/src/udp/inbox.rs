@@ -1,4 +1,4 @@
-//! From what the kernel hands over, trains of datagrams, to what quinn wants: whole packets, in the order of their arrival.
+//! Converts the kernel's GRO batches of datagrams into whole packets for quinn, in the order of their arrival.
 
 use std::io::{self, IoSliceMut};
 use std::ops::Range;
@@ -7,16 +7,16 @@ use quinn::udp::RecvMeta;
 
 use super::fragment::{Joined, Reassembly, is_fragment, join};
 
-/// The most that the kernel makes one train of.
+/// The largest batch that the kernel delivers.
 pub(super) const TRAIN_BYTES_MAX: usize = 1 << 16;
 
-/// Trains taken in by one call. More would not stay in a processor's cache until they are looked at.
+/// The batches that one system call receives. More would not stay in the processor's cache until they are processed.
 const TRAINS: usize = 8;
 
 pub(super) struct Inbox {
     bytes: Vec<u8>,
     trains: [RecvMeta; TRAINS],
-    /// Those that have not been handed on, and how many bytes of the first of them have.
+    /// The batches that have not been passed on, and the bytes of the first one that have.
     left: Range<usize>,
     taken: usize,
     reassembly: Reassembly,
@@ -32,7 +32,7 @@ impl Inbox {
         self.left.is_empty()
     }
 
-    /// Has an empty one filled by `receive`, which says with how many trains.
+    /// Fills an empty inbox through `receive`, which returns the number of batches.
     pub fn fill(
         &mut self,
         receive: impl FnOnce(&mut [IoSliceMut<'_>], &mut [RecvMeta]) -> io::Result<usize>,
@@ -43,12 +43,13 @@ impl Inbox {
         Ok(())
     }
 
-    /// Puts the next packet, or several of one length, into `room`, which has [`TRAIN_BYTES_MAX`] bytes. `None`: it is empty now.
+    /// Puts the next packet, or several of equal length, into `room`, which has [`TRAIN_BYTES_MAX`] bytes. Returns
+    /// `None` if the inbox is empty.
     pub fn take(&mut self, room: &mut [u8]) -> Option<RecvMeta> {
         while !self.is_empty() {
             let train = self.trains[self.left.start];
             let rest = &self.bytes[self.left.start * TRAIN_BYTES_MAX..][self.taken..train.len];
-            // The kernel joins datagrams by their sender and length, whatever is in them.
+            // The kernel batches datagrams by their sender and length, regardless of their content.
             let datagrams = rest.chunks(train.stride.max(1));
             let plain = datagrams.clone().take_while(|datagram| !is_fragment(datagram)).map(<[u8]>::len).sum();
             let (taken, packets) = if plain > 0 {
@@ -87,7 +88,7 @@ mod tests {
     use super::super::fragment::cut;
     use super::*;
 
-    /// The packets that come of these trains of datagrams of 1472 bytes.
+    /// The packets that result from these batches of 1472-byte datagrams.
     fn packets(inbox: &mut Inbox, trains: &[&[u8]]) -> Vec<Vec<u8>> {
         let receive = |rooms: &mut [IoSliceMut<'_>], meta: &mut [RecvMeta]| {
             for (at, train) in trains.iter().enumerate() {
@@ -110,7 +111,7 @@ mod tests {
         let fragments = (0..).zip(&sent).flat_map(|(number, packet)| cut(packet, number, 1472));
         let wire: Vec<_> = fragments.map(|part| [&part.header, part.bytes].concat()).collect();
         assert!(packets(&mut Inbox::new(), &[&wire.concat()]) == sent);
-        // Two in a row may leave the front of one packet and the back of the next.
+        // Losing two datagrams in a row can leave the start of one packet and the end of the next.
         for lost in (0..wire.len() - 1).flat_map(|at| [at..at + 1, at..at + 2]) {
             let (mut wire, mut expected) = (wire.clone(), sent.clone());
             wire.drain(lost.clone()).for_each(|fragment| expected.retain(|packet| packet.last() != fragment.last()));

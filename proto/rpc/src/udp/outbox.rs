@@ -1,4 +1,4 @@
-//! From the packets of one connection to what the kernel wants: datagrams that the route carries, in trains.
+//! Converts the packets of one connection into datagrams that fit the route, and sends those in GSO batches.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -11,38 +11,39 @@ use super::fragment::{self, Fragment};
 use super::train::{Head, Train};
 use crate::route::DATAGRAM_MIN;
 
-/// After so many packets quinn pauses, so that others have a turn.
+/// quinn yields to other tasks after this many packets.
 const UNTIL_A_PAUSE: usize = 20;
 
-/// Where trains go.
+/// The socket to which batches are sent.
 pub(super) trait Wire {
-    /// Fails only if there is no room now.
+    /// Fails only if the send buffer is full.
     fn send(&self, train: &Transmit<'_>) -> io::Result<()>;
 
-    /// Datagrams that a train may have.
+    /// The most datagrams in one batch.
     fn segments_max(&self) -> usize;
 
-    /// Bytes that a datagram of such a train may have.
+    /// The largest datagram in a batch with this head.
     fn datagram_max(&self, head: &Head) -> usize;
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
-    /// Trains that found no room. Nothing is taken while there are any, so they hold little more than what quinn hands out at once.
+    /// The batches that the socket could not take. No packets are accepted while there are any, so they hold little
+    /// more than quinn produces at once.
     delayed: VecDeque<Train>,
-    /// The train behind those, which may get longer.
+    /// The batch after those, which may still grow.
     forming: Option<Train>,
-    /// Asked once, when it is first needed: what QUIC's probes have shown holds for one length of fragments.
+    /// Determined once, on first use, because the results of QUIC's MTU probes hold for only one fragment size.
     datagram_len: Option<usize>,
-    /// That of the packet that was cut last.
+    /// The number of the last fragmented packet.
     number: u32,
-    /// Until then packets that would have to be cut are dropped.
+    /// Until this time, packets that would need fragmentation are dropped.
     uncut_until: Option<Instant>,
 }
 
 impl Outbox {
     pub fn new() -> Outbox {
-        // Who cannot see the numbers cannot spoil packets with fragments of his own.
+        // The numbers start at random, so that an off-path attacker cannot corrupt packets with forged fragments.
         Outbox { number: rand::random(), ..Outbox::default() }
     }
 
@@ -50,7 +51,8 @@ impl Outbox {
         self.uncut_until = Some(until);
     }
 
-    /// Takes all of these packets, and sends the trains that they fill; or none, if there is no room for earlier ones.
+    /// Accepts all of these packets, and sends the batches that they fill. Accepts none if earlier batches still cannot
+    /// be sent.
     pub fn take(&mut self, packets: &Transmit<'_>, wire: &impl Wire) -> io::Result<()> {
         self.send_delayed(wire)?;
         self.uncut_until.take_if(|until| *until <= Instant::now());
@@ -74,13 +76,13 @@ impl Outbox {
 
     fn load(&mut self, head: Head, parts: &[&[u8]], wire: &impl Wire) {
         if !self.forming.as_mut().is_some_and(|train| train.takes(head, parts, wire.segments_max())) {
-            // What finds no room stays.
+            // A batch that cannot be sent stays queued.
             let _ = self.flush(wire);
             self.forming = Some(Train::new(head, parts));
         }
     }
 
-    /// Sends everything. Fails if there is no room for some of it, which stays.
+    /// Sends all batches. Fails if the socket is full, and then keeps the unsent ones.
     pub fn flush(&mut self, wire: &impl Wire) -> io::Result<()> {
         self.delayed.extend(self.forming.take());
         self.send_delayed(wire)
@@ -94,19 +96,20 @@ impl Outbox {
         Ok(())
     }
 
-    /// Datagrams of the train that is forming.
+    /// The number of datagrams in the current batch.
     pub fn segments(&self) -> usize {
         self.forming.as_ref().map_or(0, Train::segments)
     }
 
-    /// Whether a connection that has just made the train longer by `gathered` may have as many again, and they have room.
+    /// Whether to poll the connection again: it has just added `gathered` datagrams and may have as many more, and the
+    /// batch has space for them.
     pub fn wants_more(&self, gathered: usize) -> bool {
         gathered >= UNTIL_A_PAUSE && self.forming.as_ref().is_some_and(|train| train.has_room_for(gathered))
     }
 
-    /// Runs `send`, with this outbox as that of the running thread.
+    /// Runs `send` with this outbox installed as the current thread's.
     pub fn while_running<T>(&mut self, send: impl FnOnce() -> T) -> T {
-        /// Takes it back, also if `send` panics.
+        /// Uninstalls the outbox, even if `send` panics.
         struct Running<'a>(&'a mut Outbox);
         impl Drop for Running<'_> {
             fn drop(&mut self) {
@@ -128,8 +131,8 @@ impl Outbox {
 }
 
 thread_local! {
-    /// quinn's sockets are not told on whose behalf they send. But each connection is driven by a task of its own, and a
-    /// task does not leave its thread while it runs.
+    /// quinn does not tell a socket which connection is sending. Each connection has its own task, however, and a task
+    /// stays on its thread during a poll.
     static RUNNING: Cell<Option<Outbox>> = const { Cell::new(None) };
 }
 
@@ -143,7 +146,7 @@ mod tests {
 
     const LONG: usize = PACKET_MAX as usize;
 
-    /// Ethernet, with room for so many trains.
+    /// An Ethernet socket with space for a given number of batches.
     struct Ethernet {
         room: Cell<usize>,
         segments_max: usize,

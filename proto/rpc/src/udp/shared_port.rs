@@ -88,7 +88,7 @@ pub(crate) struct SharedPort {
     ids: SocketIds,
     /// To each socket of the port.
     queues: Vec<mpsc::Sender<Packet>>,
-    /// Only the endpoint's task takes it.
+    /// Only the endpoint's task locks it.
     passed: Mutex<mpsc::Receiver<Packet>>,
 }
 

@@ -1,12 +1,14 @@
-//! Trains: datagrams of one connection that follow each other leave in one call. quinn hands out ten packets at a time; the kernel
-//! takes 64 KiB for hardly more than it wants for ten short ones, and no more than that of long ones.
+//! GSO batches: consecutive datagrams of one connection that leave in one system call.
+//!
+//! quinn produces ten packets at a time. The kernel sends 64 KiB at hardly more than the cost of ten short packets, and
+//! accepts no more than that in one call, even with long packets.
 
 use std::cell::Cell;
 use std::net::{IpAddr, SocketAddr};
 
 use quinn::udp::{EcnCodepoint, Transmit};
 
-/// The most that a UDP datagram over IPv4 has room for, which goes for all that is handed to the kernel at once.
+/// The largest payload of a UDP datagram over IPv4. The same limit applies to a whole batch.
 const BYTES_MAX: usize = 65_507;
 
 /// Datagrams to one peer, all of one size but the last, which may be shorter.
@@ -18,7 +20,7 @@ pub(super) struct Train {
     bytes: Vec<u8>,
 }
 
-/// What all datagrams of a train have in common.
+/// The properties that all datagrams of a batch share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Head {
     pub destination: SocketAddr,
@@ -27,7 +29,7 @@ pub(super) struct Head {
 }
 
 impl Train {
-    /// One that begins with the datagram of these parts.
+    /// Starts a batch with one datagram, which consists of `parts`.
     pub fn new(head: Head, parts: &[&[u8]]) -> Train {
         let mut bytes = SPARE.take();
         parts.iter().for_each(|part| bytes.extend_from_slice(part));
@@ -38,13 +40,14 @@ impl Train {
         self.segments
     }
 
-    /// Whether so many datagrams more could follow.
+    /// Whether the batch has space for `segments` more datagrams.
     pub fn has_room_for(&self, segments: usize) -> bool {
         self.bytes.len() == self.segments * self.segment_size
             && self.bytes.len() + segments * self.segment_size <= BYTES_MAX
     }
 
-    /// Takes the datagram of these parts if it can follow, with at most `segments_max` in all.
+    /// Appends the datagram that consists of `parts`, if it fits this batch and the batch then has at most
+    /// `segments_max`.
     pub fn takes(&mut self, head: Head, parts: &[&[u8]], segments_max: usize) -> bool {
         let len: usize = parts.iter().map(|part| part.len()).sum();
         let fits =
@@ -56,7 +59,7 @@ impl Train {
         fits
     }
 
-    /// All that has been taken, to be sent in one call.
+    /// The whole batch, for one system call.
     pub fn transmit(&self) -> Transmit<'_> {
         let Head { destination, src_ip, ecn } = self.head;
         let segment_size = (self.segments > 1).then_some(self.segment_size);
@@ -67,13 +70,13 @@ impl Train {
 impl Drop for Train {
     fn drop(&mut self) {
         self.bytes.clear();
-        // A thread that ends needs none.
+        // A thread that is exiting needs no spare buffer.
         let _ = SPARE.try_with(|spare| spare.set(std::mem::take(&mut self.bytes)));
     }
 }
 
 thread_local! {
-    /// Memory for the next train, so that it is a thread's and not a connection's.
+    /// The buffer for the next batch. Each thread has one, so that connections need none.
     static SPARE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 

@@ -37,7 +37,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     context.with_remote(async |remote| set_attrs(context, remote, &args.paths, args.recursive, change).await).await
 }
 
-/// Gives each path, and where `recursive` all below it, the attributes that `change` picks.
+/// Sets the attributes that `change` returns on each path, and with `recursive` on everything below it.
 pub async fn set_attrs(
     context: &Context,
     remote: &Remote,

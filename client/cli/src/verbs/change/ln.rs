@@ -75,7 +75,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
                     return Err(Failure::failed("the link would replace the file that it points to").at(&link));
                 }
             }
-            // What is there goes when the new one is complete.
+            // Replace the existing entry only when the new link is complete.
             let new = match there {
                 Some(_) => parse_name(&temporary_name(name.as_bytes()))?,
                 None => name.clone(),
@@ -94,7 +94,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
                 && let Err(error) =
                     rename_over(&remote.dfs, &remote.caller, (parent, &new), (parent, &name), None).await
             {
-                // Best effort: what is told is why it could not get its name.
+                // This is best effort: the command reports why the rename failed.
                 let _ = remote.dfs.unlink(&remote.caller, parent, &new).await;
                 return Err(at_link(error));
             }

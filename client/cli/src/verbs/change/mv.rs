@@ -73,8 +73,8 @@ async fn move_all(context: &Context, mut args: Args, has_copied: &Cell<bool>) ->
         .await
 }
 
-/// `moved`: where something has been moved to by now, which is not replaced by the next. Only a move between groups
-/// calls `stop`.
+/// `moved` has the targets of the earlier moves, which a later one must not replace. Only a move between groups calls
+/// `stop`.
 async fn rename<F: Future<Output = ()>>(
     args: &Args,
     remote: &Remote,

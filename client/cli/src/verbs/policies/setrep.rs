@@ -84,8 +84,8 @@ async fn wait(context: &Context, args: &Args, remote: &Remote) -> Result {
     tally.end()
 }
 
-/// Until every sealed chunk has as many live replicas as it is to have: more, where a file that wants more shares it. Ctrl-C
-/// ends it; so does a lost cluster.
+/// Waits until every sealed chunk has its target number of live replicas. The target is higher if a file with a higher
+/// replication factor shares the chunk. Ctrl-C or an unreachable cluster ends the wait.
 async fn wait_for_file(remote: &Remote, inode: InodeId) -> Result {
     loop {
         let info = remote.dfs.file_info(inode).await.map_err(Failure::from)?;

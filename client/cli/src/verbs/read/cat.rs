@@ -38,7 +38,7 @@ async fn print(context: &Context, remote: &Remote, path: &DfsPath) -> Result {
     done
 }
 
-/// Opens a file for reading; its size comes along.
+/// Opens a file for reading, and also returns its size.
 pub async fn open(remote: &Remote, path: &DfsPath) -> Result<(File, u64)> {
     let attr = remote.find(path).await?;
     let attr = attr.ok_or_else(|| Failure::of(dfs_proto::ErrorKind::NotFound, "no such file or directory"))?;

@@ -20,7 +20,7 @@ pub struct Args {
     paths: Vec<DfsPath>,
 }
 
-/// Lines are short: no need to fetch a megabyte for ten of them.
+/// Lines are short, so ten of them do not need a read of a megabyte.
 const LINES_READ_BYTES: u64 = 64 << 10;
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
@@ -55,7 +55,7 @@ async fn print(context: &Context, args: &Args, remote: &Remote, path: &DfsPath) 
     context.out.flush()
 }
 
-/// Where the first `left` lines of `bytes` end; `left` goes down by those that ended in it.
+/// The offset at which the first `left` lines of `bytes` end. Subtracts the lines that end in `bytes` from `left`.
 fn end_of_lines(bytes: &[u8], left: &mut u64) -> usize {
     for (at, byte) in bytes.iter().enumerate() {
         if *byte == b'\n' {

@@ -101,11 +101,12 @@ async fn print_file(context: &Context, remote: &Remote, names: &NodeNames, path:
     verified.line(names).map_or(Ok(()), |line| out.line(line))
 }
 
-/// For a datanode to say when it verified its replicas: they are only shown, and not waited for.
+/// How long a datanode may take to report when it verified its replicas. The times are only informative, so the wait is
+/// short.
 const VERIFIED_DEADLINE: Duration = Duration::from_secs(3);
 
-/// When each sealed replica of a file was last verified, in seconds since 1970, as its node says. What is on nodes
-/// that do not answer is left out.
+/// When each sealed replica of a file was last verified, as a Unix time from its datanode. Replicas on datanodes that
+/// do not answer are left out.
 pub struct Verified(BTreeMap<(ChunkId, NodeId), u64>);
 
 impl Verified {
@@ -140,7 +141,7 @@ impl Verified {
         self.0.iter().min_by_key(|(_, secs)| **secs).map(|((chunk, node), secs)| (*chunk, *node, *secs))
     }
 
-    /// Which of the replicas has waited longest.
+    /// A line about the replica whose last verification is the oldest.
     pub fn line(&self, names: &NodeNames) -> Option<String> {
         let (chunk, node, secs) = self.oldest()?;
         let age = units::duration(Duration::from_secs(ago_s(secs)));
@@ -148,7 +149,8 @@ impl Verified {
     }
 }
 
-/// One chunk in one line: state, length, replicas; one that is damaged or on a node that is not live says so.
+/// One line with a chunk's state, length and replicas. It marks replicas that are damaged or on a datanode that is not
+/// live.
 pub fn chunk_line(context: &Context, chunk: &ChunkInfo, stripes: &Stripes, names: &NodeNames) -> String {
     let state = if chunk.sealed { "sealed" } else { "open" };
     let damaged = |node: &NodeId| chunk.damaged.contains(node);

@@ -104,7 +104,7 @@ async fn list_operand(
         return Ok(());
     }
     print_operands(context, args, files)?;
-    // A stack rather than recursion: depth is the user's, and so is the order.
+    // Use a stack instead of recursion, because the user's tree can have any depth.
     let mut left = vec![(path.clone(), attr)];
     let mut tally = Tally::default();
     let mut first = true;
@@ -132,8 +132,8 @@ async fn list_directory(
     below: &mut Vec<(DfsPath, Attr)>,
     tally: &mut Tally,
 ) -> Result {
-    // Entries come in the directory's own order. Without a wish for another one, and where nobody looks
-    // at aligned columns, they are printed as they arrive: a directory may have millions.
+    // Entries come in the directory's own order. Unless they must be sorted or aligned, print them as they arrive,
+    // because a directory may have millions.
     let streams = !context.out.stdout_is_terminal && !args.by_time && !args.by_size && !args.reverse;
     let mut gathered = Vec::new();
     let mut listing = remote.list_for(Purpose::Show, directory.inode, true);

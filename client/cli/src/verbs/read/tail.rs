@@ -67,7 +67,7 @@ async fn follow(context: &Context, remote: &Remote, args: &Args, mut file: File,
             at = 0;
         }
         if size > at {
-            // A handle shows the file as it was when its map was fetched: take a fresh one.
+            // A handle shows the file as it was when its extents were fetched, so open a new one.
             file.close().await?;
             file = remote.dfs.open(&remote.caller, inode, dfs_client::OpenMode::READ).await?;
             super::cat::print_range(context, &file, at, size).await?;
@@ -94,10 +94,10 @@ async fn start_of_last_lines(file: &File, size: u64, lines: u64) -> Result<u64> 
     Ok(0)
 }
 
-/// Looks for the start of the last lines, from piece to piece towards the front.
+/// Searches backwards, piece by piece, for the start of the last lines.
 struct LineSearch {
     left: u64,
-    /// Nothing was seen yet: a newline here ends the last line and separates nothing.
+    /// No byte has been examined yet. A newline here ends the last line, and does not separate two lines.
     at_end: bool,
 }
 

@@ -299,11 +299,11 @@ async fn create(
     Ok(())
 }
 
-/// How long the times in names are.
+/// The length of the timestamp in a snapshot's name.
 const STAMP_LEN: usize = "2026-12-24T22.05.13Z".len();
 
-/// `hourly-2026-12-24T22.05.13Z`: in UTC, whose hours do not come twice, and without colons, which some programs take for
-/// the end of a machine's name.
+/// A name such as `hourly-2026-12-24T22.05.13Z`. The time is in UTC, in which no hour repeats. It has no colons, which
+/// some programs take for the end of a host name.
 fn stamped(prefix: Option<&Name>, now: Timestamp) -> Result<Name> {
     let time = units::utc_time(now).replace(':', ".").into_bytes();
     let bytes = match prefix {
@@ -313,7 +313,7 @@ fn stamped(prefix: Option<&Name>, now: Timestamp) -> Result<Name> {
     Name::new(bytes).map_err(|error| Failure::usage(error.to_string()))
 }
 
-/// Whether two names are the same but for the time behind them.
+/// Whether two names differ only in their timestamps.
 fn is_alike(one: &Name, other: &Name) -> bool {
     let is_time = |bytes: &[u8]| {
         let pattern = b"0000-00-00T00.00.00Z";

@@ -148,7 +148,7 @@ pub fn sentence(wanted: Option<Trash>) -> String {
 }
 
 async fn list(context: &Context, remote: &Remote, directory: &DfsPath) -> Result {
-    // A mount tells what it has done to directories of its own when somebody looks at them.
+    // This look-up recalls a mount's delegation, so that it sends its pending removals.
     remote.find(directory).await?;
     let contents = Contents::load(remote, std::slice::from_ref(directory)).await?;
     let (mut inodes, mut found) = match contents.directories(remote, directory).await {
@@ -158,7 +158,7 @@ async fn list(context: &Context, remote: &Remote, directory: &DfsPath) -> Result
         }
         Err(failure) => return Err(failure),
     };
-    // From directories that are there no longer as well.
+    // Include the entries of directories that have been removed too.
     let mut open = Vec::from_iter(inodes.iter().map(|inode| (directory.clone(), *inode)));
     while let Some((path, inode)) = open.pop() {
         for junction in contents.junctions.iter().filter(|junction| junction.parent == inode) {
@@ -271,7 +271,8 @@ fn print(context: &Context, path: &DfsPath, kept: &Kept, attr: &Attr) -> Result 
     context.out.line(line)
 }
 
-/// Removes what is there by its name alone: something may be put back meanwhile, and directories in the trash are empty.
+/// Removes each entry by its name, without recursion. An entry may be restored meanwhile, and directories in the trash
+/// are empty.
 async fn empty(context: &Context, remote: &Remote) -> Result {
     let mut tally = Tally::default();
     if remote.dfs.scope().await?.subtree.is_some() {

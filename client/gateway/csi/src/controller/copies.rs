@@ -15,7 +15,8 @@ use crate::parameters::Sizes;
 use crate::status::{Result, of_cluster, unless_missing};
 use crate::volume::{DATA, VolumeId, name};
 
-/// Each copy holds all names of its volume in memory. Kubernetes repeats the calls beyond this number.
+/// Limits concurrent copies, because each holds all names of its volume in memory. Kubernetes retries the calls beyond
+/// this limit.
 pub const COPIES_MAX: usize = 4;
 
 /// The name of `data` until the copy is complete.

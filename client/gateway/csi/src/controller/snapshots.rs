@@ -15,7 +15,7 @@ use crate::parameters::RESERVED;
 use crate::status::{Result, missing, of_cluster, unless_missing};
 use crate::volume::{HOME, VolumeId, id_of, name};
 
-/// In the cluster, a snapshot's name is this and its ID.
+/// In the cluster, a snapshot's name is this prefix followed by its ID.
 pub const PREFIX: &str = "csi-";
 
 /// Precedes the name of a snapshot until the controller knows that every mount has flushed for it.
@@ -112,7 +112,8 @@ impl Controller {
         if found.is_empty() { silence } else { self.remove_all(label, &found).await }
     }
 
-    /// The checked and unchecked snapshots with this label, and the error of a silent group that may have one.
+    /// Returns the checked and unchecked snapshots with this label, and the error of any unresponsive group that may
+    /// have one.
     async fn labelled(&self, label: &str) -> Result<(Vec<Snapshot>, Result)> {
         let (mut all, silence) = Box::pin(available_snapshots(&self.dfs)).await.map_err(of_cluster)?;
         all.retain(|snapshot| {

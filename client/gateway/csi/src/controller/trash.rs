@@ -1,4 +1,5 @@
-//! Deletes what the trash has from a volume. An entry stays under its volume's quota directory while it is there.
+//! Deletes a volume's entries from the trash. An entry stays under its volume's quota directory while it is in the
+//! trash.
 
 use std::collections::HashMap;
 
@@ -11,7 +12,8 @@ use crate::pages::{PARALLEL, Pages};
 use crate::status::{Result, of_cluster, unless_missing};
 use crate::volume::name;
 
-/// Former directories whose volume is cached. Entries of one directory mostly follow each other.
+/// Limits the cache that records whether an entry's former directory is in the volume. Entries of one directory are
+/// mostly adjacent.
 const KNOWN_MAX: usize = 1 << 16;
 
 pub async fn purge(dfs: &Dfs, outer: InodeId) -> Result {

@@ -18,13 +18,13 @@ use tokio::time::timeout;
 /// A mount takes three seconds to answer while the cluster is unreachable.
 const SCRAPE: Duration = Duration::from_secs(5);
 
-/// A mount's page has less than a tenth of this.
+/// A mount's metrics page is less than a tenth of this size.
 const PAGE_MAX_BYTES: u64 = 4 << 20;
 
 const UP: &str = "# HELP dfs_csi_mount_up 1 if the volume's mount has reported its metrics.\n\
     # TYPE dfs_csi_mount_up gauge\ndfs_csi_mount_up";
 
-/// By their labels. A new mount of a volume replaces one that is still ending.
+/// The mounts to scrape, by their labels. A new mount of a volume replaces one that is still shutting down.
 #[derive(Clone, Default)]
 pub struct Targets(Arc<Mutex<BTreeMap<String, Weak<Target>>>>);
 
@@ -36,7 +36,7 @@ pub struct Target {
 
 impl Targets {
     pub fn serve(&self, addr: SocketAddr) -> Result<Server> {
-        // Scrapes take turns, so that many of them need no more memory than one.
+        // Scrapes run one at a time, so that concurrent ones need no extra memory.
         let targets = Arc::new(tokio::sync::Mutex::new(self.clone()));
         let metrics = move || async move {
             let page = targets.lock().await.page().await;

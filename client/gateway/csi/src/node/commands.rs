@@ -31,7 +31,7 @@ pub fn hand_over_all(program: PathBuf, prefix: String) -> impl Future<Output = (
         all.retain(|mount| mount.fs_type == FS_TYPE && mount.source.starts_with(&prefix));
         all
     };
-    // Before the future runs, so that it leaves out the mounts that this plugin starts.
+    // Collect the mounts before the future runs, so that it leaves out those that this plugin starts.
     let mut pending: BTreeSet<String> = mounts().into_iter().map(|mount| mount.device).collect();
     async move {
         for attempt in 0..HAND_OVER_ATTEMPTS {

@@ -13,7 +13,7 @@ use crate::volume::{VolumeId, directory};
 
 const GROUP_READ: u16 = 0o040;
 
-/// The listings that one pod's start may take in a shared volume, which can be large and have many pods.
+/// Limits the listing requests for one pod's start in a shared volume, which can be large and have many pods.
 const SHARED_PAGES_MAX: usize = 1000;
 
 pub async fn apply(dfs: &Dfs, id: &VolumeId, top: &Attr, access: &Access) -> Result {

@@ -48,7 +48,8 @@ pub async fn root_inode(path: &Path) -> Result<Option<u64>> {
     .await
 }
 
-/// Whether the mount's processes have ended. A running mount answers without the cluster. Holds `turn` until it has.
+/// Whether the mount's processes have ended. A running mount answers without the cluster. The call holds `turn` until
+/// the mount has answered.
 pub async fn is_dead(path: &Path, turn: OwnedMutexGuard<()>) -> Result<bool> {
     blocking("examine", path, move |path| {
         let answer = rustix::fs::getxattr(path, dfs_fuse::LOSSES_ATTRIBUTE, &mut [0; 1][..]);

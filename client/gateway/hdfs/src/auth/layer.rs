@@ -15,7 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::exception::Result;
 use crate::server::{REQUEST_DEADLINE, STREAM_DEADLINE, within};
 
-/// Holds a usual packet. Larger messages are charged to the budget.
+/// Enough for a typical packet. Larger messages are charged to the budget.
 const MESSAGE_BYTES_FREE: u32 = 128 << 10;
 const BUDGET_BYTES: usize = 64 << 20;
 
@@ -69,7 +69,7 @@ pub enum Framing {
     Stream,
 }
 
-/// Makes the reader return what `open` makes of its bytes.
+/// Makes the reader pass its bytes through `open`.
 pub fn protect(reader: &mut Reader, framing: Framing, open: Transform) {
     let reader_below = std::mem::replace(reader, Box::new(tokio::io::empty()));
     let pieces = try_unfold(Source { reader: reader_below, framing, open }, Source::next).boxed();

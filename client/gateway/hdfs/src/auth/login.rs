@@ -1,4 +1,4 @@
-//! Who a caller is, and for whom it may act.
+//! A caller's identity, and the users for whom it may act.
 
 use std::net::IpAddr;
 
@@ -9,7 +9,7 @@ use crate::users::Identity;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Method {
-    /// The gateway believes the client.
+    /// The gateway trusts the name that the client gives.
     Simple,
     Kerberos,
     Token,
@@ -28,7 +28,7 @@ impl Login {
         Login { method, user, proxy: None }
     }
 
-    /// Notes the user that an authenticated client asks to be. [`Login::identify`] decides whether it may.
+    /// Records the user that an authenticated client asks to impersonate. [`Login::identify`] decides whether it may.
     pub fn acting_for(self, kerberos: &Kerberos, name: Option<&str>) -> Result<Login> {
         match name.map(|name| kerberos.rules.shorten(name)).transpose()? {
             Some(user) if user != self.user => Ok(Login { method: self.method, user, proxy: Some(self.user) }),

@@ -9,7 +9,7 @@ use ring::hmac;
 use subtle::ConstantTimeEq;
 
 const BYTES_MIN: usize = 32;
-/// Ends the reading of a device such as /dev/urandom.
+/// Limits the read, in case the path names an endless device such as /dev/urandom.
 const BYTES_MAX: usize = 4096;
 pub const PASSWORD_BYTES: usize = 32;
 pub const WRONG_PASSWORD: &str = "the token's password is wrong, or the gateways differ in --hdfs-secret";

@@ -1,4 +1,5 @@
-//! What a client with Kerberos shows to the data port: block tokens and data encryption keys. AUTHENTICATION.md, section 2.
+//! The credentials that a client with Kerberos presents to the data port: block tokens and data encryption keys.
+//! AUTHENTICATION.md, section 2.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -24,7 +24,7 @@ impl Connection {
         let file = self.open(&header.base, end).await?;
         let shared = self.shared.clone();
         let _admitted = admit(&shared.data.readers).await?;
-        // A checksum covers a whole chunk, so the data starts at one.
+        // A checksum covers a whole chunk, so the data must start at a chunk boundary.
         let mut offset = offset - offset % CHUNK_BYTES as u64;
         let mut pieces = Pieces::new(file, header.base.block.id + offset, end - offset);
         // Only an error in the first piece can still reach the client with its message.

@@ -1,7 +1,7 @@
-//! Receiving a block.
+//! Receives a block.
 //!
-//! `hflush` leaves no mark on the wire, and a client never sends an acknowledged packet again. So every acknowledgement
-//! follows a sync. Packets go on arriving during a sync, and the next one covers them all.
+//! `hflush` is not visible on the wire, and a client never resends an acknowledged packet. The gateway therefore syncs
+//! before every acknowledgement. Packets keep arriving during a sync, and the next sync covers them all.
 
 use std::io;
 use std::pin::pin;
@@ -113,7 +113,7 @@ impl Connection {
         let receiving = receive(&mut self.reader, &shared, &target, on_stop, sender);
         let written = tokio::try_join!(receiving, acknowledge(&mut self.writer, &shared, &target.file, receiver));
         if let Err(Failure::Aborted(exception)) = &written {
-            // An acknowledgement has no room for the cause.
+            // An acknowledgement has no field for the cause.
             info!(inode = claims.inode, error = ?exception.message, "refused the data of an HDFS writer");
             if exception.class == Class::NoSpace {
                 shared.rpc.pipelines.note_out_of_space(target.file.epoch());

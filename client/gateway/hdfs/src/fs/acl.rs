@@ -12,10 +12,10 @@ use super::{Fs, Status};
 use crate::exception::{At, Class, Result};
 use crate::path::Path;
 
-/// As many as fit into two stored lists.
+/// The number of entries that fit into two stored ACLs.
 const ENTRIES_MAX: usize = 1024;
 
-/// The discriminants are those of the wire.
+/// The discriminants are the values on the wire.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     User = 0,

@@ -46,7 +46,7 @@ impl Fs {
         Ok(None)
     }
 
-    /// Hadoop's deletion is atomic, which one in several groups cannot be.
+    /// Refuses a tree with a junction. Hadoop's deletion is atomic, and a deletion across metadata groups cannot be.
     pub(super) async fn require_no_junction(&self, attr: &Attr, path: &Path) -> Result<()> {
         let has_subdirectories = attr.kind == FileKind::Directory && attr.nlink != 2;
         if junctions::is_junction(&self.dfs, attr.inode)

@@ -136,7 +136,8 @@ impl Fs {
         Ok(())
     }
 
-    /// The file that a writer means. It may have been renamed, so the path counts only for clients that send no ID.
+    /// Finds the file that a writer refers to. It may have been renamed, so the path is used only for clients that send
+    /// no ID.
     pub async fn written_file(&self, caller: &Caller, path: &str, file_id: u64) -> Result<InodeId> {
         match file_id {
             0 => Ok(self.file(caller, &Path::parse(path)?).await?.inode),

@@ -21,7 +21,7 @@ impl Mode {
         Mode { bits, umask: bits & !masked }
     }
 
-    /// For a parent that is made on the way: its owner must be able to go on.
+    /// The mode of a missing parent that is created along the way. Its owner must be able to create entries in it.
     pub(super) fn of_parent(self) -> Mode {
         Mode { bits: self.bits & 0o777 | 0o300, umask: self.umask & !0o300 }
     }

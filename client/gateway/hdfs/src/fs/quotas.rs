@@ -11,7 +11,8 @@ use super::Fs;
 use crate::exception::{At, Class, Result};
 use crate::path::Path;
 
-/// Together three times as long as a gateway needs to close a file after its last read and to tell the leader.
+/// In total, the retries last three times as long as a gateway needs to close a file after its last read and report
+/// that to the leader.
 const RETRIES: u32 = 12;
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 

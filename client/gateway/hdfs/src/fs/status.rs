@@ -87,7 +87,7 @@ impl Fs {
                 let is_hidden = is_listing(&entry.name) && self.is_snapshottable(&dir).await?;
                 after = entry.name.into();
                 let (Ok(name), false) = (str::from_utf8(&after), is_hidden) else { continue };
-                // So that `distcp /` and `rm -r '/*'` skip the trash and the gateways' own directories.
+                // Hide the trash and the gateways' own directories, so that `distcp /` and `rm -r '/*'` skip them.
                 if Purpose::Change.classify(dir.inode, name.as_bytes(), &entry.attr).is_none() {
                     entries.push(self.describe(caller, entry.attr, name.to_owned()).await);
                 }

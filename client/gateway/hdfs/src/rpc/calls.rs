@@ -380,7 +380,7 @@ impl Call<'_> {
         reply(m::Appended { status: convert::status(self.fs.describe(self.caller, file, String::new()).await) })
     }
 
-    /// There is no table of blocks to remove it from.
+    /// The gateway has no table of blocks from which to remove the block.
     async fn abandon_block(&self) -> Reply {
         let request: m::AbandonBlock = self.argument()?;
         self.confirm_lease(&request.path, request.file_id, &request.client).await
@@ -534,7 +534,7 @@ fn check_policy(name: &str) -> Result<()> {
     Err(Exception::unsupported(format!("storage policies other than {}", HOT.1)))
 }
 
-/// Tells a writer if the file lacks part of its last block, as it does when a mount has truncated it.
+/// Fails if the file lacks part of the writer's last block, which happens when a mount has truncated it.
 fn check_stored(file: &Attr, block: Option<&m::Block>) -> Result<()> {
     let (written, size) = (block.map_or(0, |block| block.id.saturating_add(block.len)), file.size_bytes);
     if written > size {

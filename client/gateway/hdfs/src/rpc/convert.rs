@@ -11,7 +11,7 @@ use crate::messages::{AclEntry, Block, Datanode, DatanodeId, FileStatus, Located
 pub const DISK: u32 = 1;
 const SNAPSHOT_ENABLED: u32 = 8;
 const POOL_PREFIX: &str = "dfs-inode-";
-/// By their numbers on the wire.
+/// Indexed by their numbers on the wire.
 const XATTR_NAMESPACES: [&str; 5] = ["user", "trusted", "security", "system", "raw"];
 
 pub fn status(status: Status) -> FileStatus {

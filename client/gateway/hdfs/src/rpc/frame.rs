@@ -25,7 +25,7 @@ pub enum Body {
     Call(MethodHeader, Bytes),
 }
 
-/// The discriminants are those of the wire.
+/// The discriminants are the values on the wire.
 #[derive(Clone, Copy, Debug)]
 pub enum SaslState {
     Success = 0,

@@ -24,7 +24,8 @@ pub const AT_MOST_ONCE: [&str; 12] = [
     "deleteSnapshot",
     "renameSnapshot",
 ];
-/// A few MiB. A client repeats a call within seconds, in which a cluster commits fewer changes than this.
+/// This many replies take a few MiB. A client retries a call within seconds, and a cluster commits fewer changes than
+/// this in that time.
 const REPLIES_MAX: usize = 16_384;
 
 /// `None` for a call that may simply run again, and for a client without an ID.

@@ -1,4 +1,4 @@
-//! Keeps web pages from using a visitor's browser to reach the gateway, which may believe any user name.
+//! Keeps web pages from using a visitor's browser to reach the gateway, which may trust any user name.
 
 use std::net::IpAddr;
 
@@ -8,8 +8,8 @@ use http::{HeaderMap, Uri};
 use crate::config::Config;
 use crate::exception::{Class, Result};
 
-/// A page whose own name resolves to the gateway (DNS rebinding) sends no `Origin`, but that name in `Host`. Other clients
-/// than browsers may use any alias.
+/// A page whose own name resolves to the gateway (DNS rebinding) sends no `Origin`, but sends that name in `Host`.
+/// Clients other than browsers may use any alias.
 pub fn admit(config: &Config, headers: &HeaderMap, has_kerberos: bool) -> Result<()> {
     if headers.contains_key(ORIGIN) {
         return Err(Class::AccessControl.with("requests from web pages are refused"));

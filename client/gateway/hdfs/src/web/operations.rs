@@ -115,7 +115,7 @@ impl Call {
         &self.shared.fs
     }
 
-    /// What nearly every operation needs.
+    /// The values that nearly every operation needs.
     pub(super) fn parts(&self) -> (&Fs, &Caller, &Path) {
         (&self.shared.fs, &self.identity.caller, &self.request.path)
     }

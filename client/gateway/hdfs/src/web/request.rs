@@ -49,7 +49,7 @@ impl Request {
         format!("{}{DATA}=true", self.target(self.parameters.iter().map(|(name, value)| (name, value))))
     }
 
-    /// What the token of a redirect is valid for: the path, and the value that counts for each parameter.
+    /// The scope of a redirect's token: the path, and the effective value of each parameter.
     pub fn scope(&self) -> String {
         // Hadoop's client seeks by changing the offset in the address of its last redirect.
         let may_seek = self.op == "OPEN" && self.text("length").is_none();

@@ -1,4 +1,5 @@
-//! Bucket policies that map onto file permissions. Any other is refused whole, so no part of one is ignored.
+//! Bucket policies that map onto file permissions. The gateway refuses any other policy as a whole, so it never ignores
+//! part of one.
 
 use serde_json::{Map, Value};
 
@@ -31,7 +32,7 @@ const BUCKET_READS: [&str; 4] =
 const OWN_UPLOADS: [&str; 3] =
     ["s3:abortmultipartupload", "s3:listbucketmultipartuploads", "s3:listmultipartuploadparts"];
 
-/// With the key, or the prefix of a listing.
+/// An action with its object key, or with the prefix of a listing.
 #[derive(Clone, Copy)]
 pub enum Action<'a> {
     Delete(&'a str),
@@ -54,9 +55,9 @@ pub struct Policy(Vec<Statement>);
 struct Statement {
     /// `None` stands for all callers, with or without a signature.
     users: Vec<Option<u32>>,
-    /// It denies the users everything, and has no actions.
+    /// The statement denies the users everything, and has no actions.
     is_denial: bool,
-    /// Only those that apply to its resources.
+    /// Only the actions that apply to the statement's resources.
     actions: Vec<&'static str>,
     /// Patterns of keys.
     keys: Vec<String>,

@@ -1,6 +1,6 @@
-//! Refuses the requests that ask for something that the gateway does not give, such as an append. Other
-//! unknown headers are ignored, as on S3, because SDKs keep adding them. Those of object lock are not, because a client
-//! would rely on a protection that its object lacks.
+//! Refuses requests for features that the gateway lacks, such as an append. It ignores other unknown headers, as S3
+//! does, because SDKs keep adding them. It does not ignore unknown object lock headers, because a client would then
+//! rely on a protection that its object lacks.
 
 use http::{HeaderMap, Method};
 
@@ -11,7 +11,8 @@ use crate::query::{Query, header};
 use crate::versions::id::VersionId;
 use crate::{encryption, ops, xml};
 
-/// How the names of such headers begin, each with the values that ask for nothing. An empty value never does.
+/// The prefixes of such headers' names, each with the values that request no feature. An empty value never requests
+/// one.
 const UNSUPPORTED: [(&str, &[&str]); 12] = [
     ("content-range", &[]),
     ("x-amz-bucket-namespace", &["global"]),

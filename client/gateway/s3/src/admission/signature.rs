@@ -1,4 +1,4 @@
-//! What s3s does not check about a signature: its scope, its lifetime, and that it covers the headers that matter.
+//! The checks of a signature that s3s omits: its scope, its lifetime, and whether it covers the headers that matter.
 
 use std::collections::HashSet;
 

@@ -19,7 +19,7 @@ use crate::xml;
 
 /// The completion of 10,000 parts with SHA-256 checksums takes about 2 MiB.
 const DOCUMENT_BYTES_MAX: u64 = 4 << 20;
-/// For the client to send more of a body.
+/// How long the gateway waits for the client to send more of a body.
 const IDLE_DEADLINE: Duration = Duration::from_secs(30);
 pub const BODY_IDLE: &str = "the client sent nothing for 30 s";
 

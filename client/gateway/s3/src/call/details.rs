@@ -53,7 +53,7 @@ pub fn add_from_request(response: &mut Response<Body>, target: &S3Path, call: &C
     }
 }
 
-/// What a request, or the source of a copy, names.
+/// The target of a request, or the source of a copy.
 pub struct Subject<'a> {
     pub bucket: Option<&'a str>,
     pub key: Option<&'a str>,

@@ -8,7 +8,7 @@ use crate::error::Result;
 use crate::query::{self, Query, header};
 use crate::record::STORED_HEADERS;
 
-/// The URI and the headers together. S3 allows 8 KiB of headers, and an encoded key takes up to 3 KiB.
+/// The limit for the URI and the headers together. S3 allows 8 KiB of headers, and an encoded key takes up to 3 KiB.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 
 /// The parameters of a presigned URL that are not headers, in lower case.
@@ -77,7 +77,7 @@ pub fn headers_for_s3s(headers: &HeaderMap) -> HeaderMap {
         .collect()
 }
 
-/// The same for the parameters, with the path in path style.
+/// Filters the parameters as `headers_for_s3s` filters the headers, and uses the path in path style.
 pub fn uri_for_s3s(path: &str, uri: &Uri) -> Result<Uri> {
     let is_kept = |pair: &&str| {
         let name = query::decode(pair.split('=').next().unwrap_or_default());

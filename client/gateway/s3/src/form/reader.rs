@@ -15,7 +15,7 @@ const FIELDS_BYTES_MAX: usize = 20 << 10;
 /// The limit of RFC 2046.
 const BOUNDARY_MAX: usize = 70;
 
-/// By name, in lower case.
+/// The fields by their names, in lower case.
 pub type Fields = BTreeMap<String, String>;
 
 pub struct Reader {

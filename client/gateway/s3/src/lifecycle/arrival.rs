@@ -1,8 +1,9 @@
-//! Since when an object has had its key. Other protocols move files and directories, and a move must restart the age as it
-//! does through S3.
+//! Determines when an object got its key. Other protocols move files and directories, and such a move must reset the
+//! object's age, as a move through S3 does.
 //!
-//! The cluster records no time of a move, but a move sets the change time of the moved inode and of its new parent, so
-//! these are upper bounds. A directory's change time also follows its entries, so the first pass stores the bound.
+//! The cluster does not record the time of a move. A move sets the change time of the moved inode and of its new
+//! parent, so these times are upper bounds. A directory's change time also advances when its entries change, so the
+//! first pass stores the bound.
 
 use std::collections::HashMap;
 
@@ -16,7 +17,7 @@ use crate::record::{Object, key_hash, to_xattr};
 use crate::settings::Kind;
 use crate::store::{Place, Store};
 
-/// A change time this soon after a request for tags is that of the request. It covers differences between clocks.
+/// A change time this soon after a tagging request is attributed to that request. The margin covers clock skew.
 const TAGGING_S: i64 = 60;
 
 /// The attribute of a directory.

@@ -8,7 +8,7 @@ use crate::store::removal::Rank;
 use crate::versions::id::VersionId;
 use crate::versions::listing::Version;
 
-/// A removal, which holds only while the version is as it was listed.
+/// A removal that applies only if the version has not changed since it was listed.
 pub struct Expired {
     pub key: String,
     /// `None` for a current object, which gets a delete marker in a versioned bucket.
@@ -20,7 +20,7 @@ pub struct Expired {
 pub struct Selection<'a> {
     rules: &'a [Rule],
     now_s: i64,
-    /// Of the previous version: its key, its time, and the noncurrent versions of the key up to it.
+    /// The previous version's key and time, and the number of that key's noncurrent versions up to it.
     previous: (String, i64, usize),
 }
 
@@ -62,7 +62,8 @@ impl<'a> Selection<'a> {
 
 impl Expired {
     pub fn still_holds(&self, object: &Object, rank: Rank) -> bool {
-        // Tags and times move the change time. That of a directory also moves when the objects in it expire.
+        // Setting tags or times updates the change time. A directory's change time also advances when the objects in it
+        // expire.
         let state = |object: &Object| {
             (object.attr.inode, (!object.is_directory()).then_some((object.attr.version, object.attr.ctime)))
         };

@@ -30,7 +30,7 @@ pub struct Terms {
 pub struct State {
     pub retention: Option<(RetentionMode, Timestamp)>,
     pub has_legal_hold: bool,
-    /// An administrator can add others.
+    /// Includes other holds, which an administrator can add.
     pub has_any_hold: bool,
     pub had_legal_hold: bool,
 }
@@ -97,7 +97,7 @@ impl DefaultRetention {
         dto::ObjectLockRule { default_retention: Some(dto::DefaultRetention { days, mode, years }) }
     }
 
-    /// The years include as many leap days as they can have.
+    /// A period in years includes the largest possible number of leap days.
     pub fn lock(self) -> (RetentionMode, RetentionEnd) {
         let [days, years] = [self.days, self.years].map(|count| u64::from(count.unwrap_or(0).unsigned_abs()));
         (self.mode, RetentionEnd::AfterSeconds((days + years * 365 + years.div_ceil(4)) * DAY_S))

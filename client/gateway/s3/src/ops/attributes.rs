@@ -71,7 +71,7 @@ pub async fn get_object_attributes(
     Ok(response)
 }
 
-/// One page of the parts. Their number ends the ETag, also if their sizes were too irregular to keep.
+/// One page of the parts. The ETag ends with their number, even if their sizes were too irregular to store.
 fn parts(record: &Record, input: &GetObjectAttributesInput) -> Result<GetObjectAttributesParts> {
     let (max, marker) = (page_size(input.max_parts)?, input.part_number_marker.unwrap_or(0));
     let after = u16::try_from(marker)

@@ -91,7 +91,7 @@ pub async fn delete_bucket(
 ) -> Reply<DeleteBucketOutput> {
     let bucket = store.remove_bucket(caller, &request.input.bucket).await?;
     let background = store.clone();
-    // What this leaves behind expires.
+    // Any uploads that this task leaves behind expire later.
     store.tasks.spawn(async move { background.purge_uploads(bucket, |_| true).await.is_ok() });
     Ok(S3Response::new(DeleteBucketOutput {}))
 }

@@ -1,4 +1,4 @@
-//! Questions about features that the gateway lacks. Each gets S3's answer for a bucket that does not use the feature.
+//! Queries about features that the gateway lacks. Each gets S3's response for a bucket that does not use the feature.
 
 use dfs_client::Caller;
 use s3s::{S3Request, S3Response, dto};

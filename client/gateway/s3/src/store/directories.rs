@@ -16,7 +16,8 @@ use crate::versions::entry::{SEARCH, WRITE};
 /// A record is a JSON object. Any other value of a directory's attribute is a mark.
 pub const RECORD_START: &[u8] = b"{";
 
-/// The directories that one request removes with a bucket, or to free a name. Each takes a few requests to the leader.
+/// The most directories that one request removes, with a bucket or to free a name. Each takes a few requests to the
+/// leader.
 pub const LEFTOVER_DIRECTORIES_MAX: usize = 10_000;
 
 /// Whether a directory is an object. The leader's walk decides in the same way.
@@ -90,7 +91,7 @@ impl Store {
         Ok(found.attrs[1..].iter().map(|attr| attr.inode).collect())
     }
 
-    /// Fails with `NotEmpty` also if a client has meanwhile uploaded the directory as an object.
+    /// Also fails with `NotEmpty` if a client has meanwhile uploaded the directory as an object.
     async fn remove_unless_object(&self, caller: &Caller, parent: InodeId, name: &Name) -> Result<()> {
         let record = (&*XATTR, XattrValue::new(RECORD_START)?);
         Box::pin(marked::remove_unless(&self.dfs, caller, (parent, name), record)).await
@@ -185,8 +186,8 @@ impl Store {
         }
     }
 
-    /// Removes the directory at a place so that a file can get its name. Returns `false` if the directory must stay, and
-    /// `true` also if another client has changed it meanwhile.
+    /// Removes the directory at a place so that a file can take its name. Returns `false` if the directory must stay.
+    /// It also returns `true` if another client has changed the directory meanwhile.
     pub async fn make_room(&self, caller: &Caller, place: &Place, name: &Name) -> Result<bool> {
         let removed = async {
             let Some(tree) = self.vacant_tree(caller, place, name).await? else { return Ok(false) };

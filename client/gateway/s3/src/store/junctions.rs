@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use super::Store;
 use crate::error::Result;
 
-/// The cache starts again at this size.
+/// The cache is cleared when it reaches this size.
 const LISTED_MAX: usize = 1 << 18;
 
 /// The listing has already waited for the group.
@@ -32,7 +32,7 @@ impl Store {
         Ok(())
     }
 
-    /// As `may_use`. While a bucket's group is silent, the user's last answer stands.
+    /// Like `may_use`, but returns the user's last result while the bucket's metadata group does not respond.
     pub async fn is_listed_for(&self, caller: &Caller, bucket: &str, listed: &Attr) -> Result<bool> {
         if !is_junction(&self.dfs, listed.inode) {
             return self.may_use(caller, bucket, listed).await;

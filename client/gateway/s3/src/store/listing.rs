@@ -13,7 +13,7 @@ use crate::versions::Versioning;
 
 const PAGE: u32 = 1000;
 
-/// Goes through the entries of a directory by name, each with its S3 attribute.
+/// Iterates over the entries of a directory by name, each with its S3 attribute.
 pub struct Entries<'a> {
     dfs: &'a Dfs,
     caller: &'a Caller,

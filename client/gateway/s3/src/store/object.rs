@@ -19,14 +19,14 @@ use crate::versions::history::{Archived, History};
 use crate::versions::id::VersionId;
 
 pub struct Found {
-    /// Its record has a version ID exactly if the key is versioned.
+    /// Its record has a version ID if and only if the key is versioned.
     pub object: Object,
     pub file: Option<File>,
     /// The newer file that a reader of an old version must be allowed to read too.
     pub guard: Option<Attr>,
     /// The file of the history that has the version's lock and legal hold, if it can have any.
     pub lockable: Option<InodeId>,
-    /// For an old version.
+    /// The history entry, if this is an old version.
     pub entry: Option<Entry>,
     bucket: InodeId,
     versioning: Option<Versioning>,
@@ -175,7 +175,7 @@ impl Store {
             }
         }
         let mut guard = current.map(|object| object.attr.clone());
-        // A delete marker must not open the versions that the key's file kept closed.
+        // A delete marker must not expose the versions that the key's file kept private.
         if current.is_none()
             && let Some(last) = history.newest(target.key, None, |entry| !entry.marker).await?
         {

@@ -79,7 +79,7 @@ impl Store {
         for left in place.attrs.iter().skip(1 + common).filter(|attr| attr.kind == FileKind::Directory) {
             let left = Access::read(&self.dfs, &Caller::ROOT, left).await?;
             if !left.acl.permits_all(SEARCH) {
-                // Under a default ACL or in a team's tree, the target is often just as closed.
+                // Under a default ACL or in a team's tree, the target's directories are often just as restrictive.
                 let entered = self.locate(&Caller::ROOT, target.0, target.1.parents()).await?;
                 let mut is_matched = false;
                 for directory in &entered.attrs {

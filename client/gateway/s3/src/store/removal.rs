@@ -17,7 +17,7 @@ use crate::versions::id::VersionId;
 /// A condition on the version that a request deletes.
 pub type Check<'a> = &'a (dyn Fn(&Object, Rank) -> bool + Sync);
 
-/// Where a version stands among those of its key.
+/// A version's rank among the versions of its key.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Rank {
     Only,
@@ -47,7 +47,7 @@ impl Store {
         Err(Error::contended())
     }
 
-    /// Returns `None` if the bucket has got versioning meanwhile, or the object's directory is gone.
+    /// Returns `None` if versioning has been enabled on the bucket meanwhile, or the object's directory is gone.
     async fn try_remove(
         &self,
         caller: &Caller,

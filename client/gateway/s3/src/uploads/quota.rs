@@ -17,8 +17,8 @@ use crate::record::{XATTR, to_xattr};
 use crate::recount::Quotas;
 use crate::store::{Place, Store};
 
-/// A count that is up to a second old will do while the quota has space for this much, and for `MARGIN_WRITES` more
-/// writes of the same size. An exact count takes one request to the leader for each upload.
+/// A count that is up to a second old is sufficient while the quota has space for this much, and for `MARGIN_WRITES`
+/// more writes of the same size. An exact count takes one request to the leader for each upload.
 const MARGIN: Amount = Amount { bytes: 1 << 30, files: 10_000 };
 const MARGIN_WRITES: u64 = 128;
 
@@ -57,7 +57,7 @@ pub enum Growth {
 
 /// The uploads that count against one limit.
 struct Counted {
-    /// `None` is all buckets.
+    /// `None` means all buckets.
     bucket: Option<InodeId>,
     key_prefix: String,
     /// For a user's limit.
@@ -115,7 +115,7 @@ impl Store {
         Ok(None)
     }
 
-    /// Makes the leader count an upload against its key's quota, or stop that.
+    /// Makes the leader start or stop counting an upload against its key's quota.
     pub async fn set_counted(&self, upload: &Upload, is_counted: bool) -> dfs_client::Result<()> {
         let Some(directory) = upload.description.quota_directory.map(InodeId) else { return Ok(()) };
         let (inode, name) = (upload.directory, QuotaRedirect::name());

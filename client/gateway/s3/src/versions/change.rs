@@ -27,7 +27,7 @@ pub struct Change<'a> {
     pub(super) store: &'a Store,
     pub(super) lock: KeyLock<'a>,
     pub(super) key: String,
-    /// As the caller saw it once the lock was held.
+    /// The key's place, as the caller saw it after taking the lock.
     pub place: Place,
     pub(super) current: Option<Object>,
     /// An old version reserves the ID that the key's file has by its record.
@@ -130,7 +130,7 @@ pub(super) fn unchanged(attr: &Attr) -> Condition {
     Condition::Is { inode: attr.inode, version: attr.version }
 }
 
-/// Whether the change that failed has certainly not happened.
+/// Whether the error proves that the failed change did not take effect.
 pub(super) fn is_refusal(error: &dfs_client::Error) -> bool {
     use ErrorKind::{
         AccessDenied, Exists, InvalidArgument, IsADirectory, NotFound, NotPermitted, QuotaExceeded, Stale,
@@ -259,7 +259,8 @@ impl<'a> Change<'a> {
         Ok(())
     }
 
-    /// It skips the trash, where the file's owner could read it whatever the permissions of its directories.
+    /// Removes an old version without using the trash, where the file's owner could read it regardless of the
+    /// permissions of its directories.
     pub(super) async fn remove_old(&mut self, old: &Archived) -> dfs_client::Result<()> {
         let (parent, name, condition) = (old.directory, old.name.clone(), unchanged(&old.attr));
         self.commit(&ROOT, Op::UnlinkIf { parent, name, condition, skip_trash: true }).await

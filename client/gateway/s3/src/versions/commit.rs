@@ -15,7 +15,7 @@ impl Change<'_> {
         self.lock.mutate_qualified(caller, op, qualifier.as_ref()).await
     }
 
-    /// The same for the publication of a clone as the key's file.
+    /// Like `commit`, but publishes a clone as the key's file.
     pub(super) async fn commit_clone(&mut self, file: &File, place: (InodeId, &Name)) -> Result<()> {
         let (store, condition) =
             (self.store, self.current.as_ref().map_or(Condition::Absent, |it| unchanged(&it.attr)));

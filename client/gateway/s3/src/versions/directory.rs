@@ -75,7 +75,7 @@ impl Store {
         record: &Record,
         terms: Terms,
     ) -> error::Result<Object> {
-        // Before the lock, so that a user who may not write cannot delay those who may.
+        // Check before taking the lock, so that a user who may not write cannot delay those who may.
         self.dfs.access(caller, place.last().inode, WRITE).await?;
         let terms = if versioning.locks { self.with_default_retention(place, terms).await? } else { terms };
         let mut change = Box::pin(self.begin_change(caller, (bucket, place.bucket()), key, versioning)).await?;
@@ -86,7 +86,7 @@ impl Store {
 }
 
 impl Change<'_> {
-    /// `None` also if the key does not end in a slash.
+    /// Also returns `None` if the key does not end in a slash.
     pub(super) async fn current_directory(&self, caller: &Caller, key: &ObjectKey) -> Result<Option<Current>> {
         match self.store.object_at(caller, &self.place, key).await {
             Ok(Some(object)) if key.is_directory => self.history().current_of(&self.key, object).await.map(Some),

@@ -46,7 +46,7 @@ pub struct Entry {
     pub is_copy: bool,
 }
 
-/// What can change in a lockable entry.
+/// The mutable fields of a lockable entry.
 #[derive(Serialize, Deserialize)]
 struct Update {
     tags: Tags,
@@ -63,7 +63,8 @@ struct Update {
     successor: Option<u64>,
 }
 
-/// A file with certain bytes. The creation time tells it from the same inode number in another cluster.
+/// Identifies a file and its content. The creation time distinguishes it from a file with the same inode number in
+/// another cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Content(u64, Timestamp, u64);
 
@@ -76,7 +77,8 @@ pub struct Permissions {
     acl: Vec<u8>,
 }
 
-/// Tells the entries of one key from those that an unfinished change has left. It must see the newest first.
+/// Separates the valid entries of one key from those that an unfinished change has left. It must see the newest entry
+/// first.
 pub struct Filter {
     current: Option<Content>,
     current_id: Option<VersionId>,

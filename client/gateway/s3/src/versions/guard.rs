@@ -65,13 +65,14 @@ impl Change<'_> {
         Box::pin(self.store.has_lost_guard(self.current.as_ref(), self.newest.as_ref())).await
     }
 
-    /// Marks the file that is about to become the key's. Its record would not do, because users can write that.
+    /// Marks the file that is about to become the key's file. Its record cannot serve as the mark, because users can
+    /// write to the record.
     pub(super) async fn mark_as_guard(&mut self, inode: InodeId, position: u64) -> Result<()> {
         let mark = encode(&(key_hash(&self.key), position))?;
         self.set_xattr(&ROOT, inode, Kind::Guard.xattr(), mark).await
     }
 
-    /// The same for a new version. It sets [`Change::successor`].
+    /// Like `mark_as_guard`, for a new version. It sets [`Change::successor`].
     pub(super) async fn mark_upload(&mut self, inode: InodeId, id: VersionId) -> Result<()> {
         let mut position = id.position_above(self.latest_position());
         if !self.is_enabled && self.current_to_keep().is_none() {
@@ -94,7 +95,7 @@ impl Change<'_> {
         self.edit(entry.position, |entry| Entry { has_successor, successor, ..entry }).await
     }
 
-    /// The same for the entry below `position`, which becomes the newest with the next commit.
+    /// Like `note_successor`, for the entry below `position`, which becomes the newest with the next commit.
     pub(super) async fn note_successor_below(&mut self, position: u64, successor: Option<u64>) -> Result<()> {
         let below = self.history().newest(&self.key, self.current.as_ref(), |entry| entry.position < position).await?;
         self.note_successor(below, successor).await
@@ -128,7 +129,8 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Takes from the key's old versions the permissions that their guard does not give. Call it before the guard changes.
+    /// Removes from the key's old versions the permissions that their guard does not grant. Call it before the guard
+    /// changes.
     pub(super) async fn narrow_old_versions(&mut self) -> Result<()> {
         let guard = match &self.current {
             _ if self.newest.is_none() => None,

@@ -40,7 +40,7 @@ pub struct History<'a> {
     top: Option<InodeId>,
 }
 
-/// Goes through the entries whose flat names begin with a prefix.
+/// Iterates over the entries whose flat names begin with a prefix.
 pub struct Scan<'a> {
     history: History<'a>,
     prefix: Vec<u8>,

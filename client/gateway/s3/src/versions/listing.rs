@@ -28,7 +28,7 @@ pub struct Version {
     pub object: Object,
     pub is_marker: bool,
     pub is_latest: bool,
-    /// The version has had its rank since this time at the earliest.
+    /// The earliest time at which the version can have got its current rank.
     pub ranked_s: i64,
     /// Continues a listing after this version.
     cursor: VersionId,

@@ -1,4 +1,4 @@
-//! The lock that makes the changes of one key take turns, across gateways. A multipart upload has such a lock too.
+//! The lock that serializes the changes of one key across gateways. A multipart upload has such a lock too.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -85,7 +85,7 @@ impl<'a> KeyLock<'a> {
         result
     }
 
-    /// Takes note of the result of a change.
+    /// Passes on the result of a change, and marks the lock as in doubt if the change got no answer.
     pub fn observe<T>(&mut self, result: dfs_client::Result<T>) -> dfs_client::Result<T> {
         self.is_in_doubt |= result.as_ref().is_err_and(is_unanswered);
         result

@@ -77,7 +77,7 @@ impl Change<'_> {
         self.write_copy(true).await
     }
 
-    /// The same. `is_copy` is false if this change is about to replace the key's file.
+    /// Like `update_copy`. `is_copy` is false if this change is about to replace the key's file.
     pub(super) async fn write_copy(&mut self, is_copy: bool) -> Result<()> {
         let (Some(copy), Some(current), store) = (self.copy.clone(), &self.current, self.store) else { return Ok(()) };
         let attr = store.dfs.getattr(&ROOT, current.attr.inode).await?;

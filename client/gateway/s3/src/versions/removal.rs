@@ -1,4 +1,4 @@
-//! Deletes in a versioned bucket: a key gets a marker, and a version goes for good.
+//! Deletion in a versioned bucket. Deleting a key adds a delete marker, and deleting a version removes it permanently.
 
 use dfs_client::proto::msg::meta::Op;
 use dfs_client::proto::trash::records::SKIP;
@@ -43,7 +43,7 @@ impl Store {
     ) -> Result<Removed> {
         let key = ObjectKey::parse(target.key)?;
         for _ in 0..TRIES {
-            // Before the lock, so that a user who may not delete cannot delay those who may.
+            // Check before taking the lock, so that a user who may not delete cannot delay those who may.
             match self.require_may_delete(caller, &self.locate(caller, target.bucket, &key.names).await?, &key).await {
                 Err(error) if is_outdated(&error) => continue,
                 allowed => allowed?,
@@ -260,7 +260,7 @@ impl Change<'_> {
             }
             let mode = if self.current.is_some() { RenameMode::Replace } else { RenameMode::NoReplace };
             let (from_parent, from_name, to_name) = (old.directory, old.name.clone(), key.name().clone());
-            // The replaced file is the version that the request deletes for good.
+            // The replaced file is the version that the request deletes permanently.
             let hold = Some(SKIP);
             self.commit(&ROOT, Op::Rename { from_parent, from_name, to_parent, to_name, mode, hold }).await
         };

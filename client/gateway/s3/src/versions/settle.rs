@@ -66,7 +66,8 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Settles those of the `hidden` entries that are pending on the key's file, if that has returned. Tells whether it has.
+    /// Settles the `hidden` entries that are pending on the key's file, if that file has returned to the key. Returns
+    /// whether it has.
     pub(super) async fn settle_if_returned(&mut self, hidden: &[Archived]) -> Result<bool> {
         let Some(mut file) = self.current.clone() else { return Ok(false) };
         let content = Some(Content::of(&file.attr));

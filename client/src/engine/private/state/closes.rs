@@ -48,7 +48,7 @@ impl State {
         self.touched.get(&inode).is_some_and(|position| *position > sending.reach)
     }
 
-    /// The step that commits bytes at the end of a sequence.
+    /// The step that commits data at the end of a batch.
     pub fn commit_step(&mut self, op: Op) -> Step {
         Step { at: self.clock.read(Moment::now()), caller: Caller::ROOT, inode: None, op }
     }

@@ -16,8 +16,8 @@ use super::{Opens, ROWS_CROWDED, ROWS_GIVEN_UP, ROWS_MAX, State, Unshared};
 use crate::clock::now as wall_clock;
 use crate::rights::delegations::Usage;
 
-/// A granted directory is returned when this client has not changed it for so long. Other clients then need no recall,
-/// and do not depend on this client staying alive.
+/// A granted directory is returned when this client has not changed it for this long. Other clients then need no
+/// recall, and do not depend on this client staying alive.
 const IDLE: Duration = Duration::from_secs(5);
 
 /// Every path leads through the root, so the client returns it sooner.
@@ -243,8 +243,8 @@ impl State {
         self.outdated = None;
     }
 
-    /// Takes in what the leader has granted, as far as it is still current, and schedules the return of the rest. Returns
-    /// the new directories.
+    /// Installs what the leader has granted, as far as it is still current, and schedules the return of the rest.
+    /// Returns the new directories.
     pub fn install(
         &mut self,
         session: &SessionGrant,

@@ -14,7 +14,7 @@ use crate::inode::test_attr;
 
 const TOP: InodeId = InodeId(2);
 
-/// These are open, and everything that was written is stored.
+/// The files that are open. All written data counts as stored.
 struct Open(Vec<InodeId>);
 
 const CLOSED: Open = Open(Vec::new());
@@ -39,14 +39,14 @@ fn adopt(state: &mut State, inode: InodeId, xattrs: XattrKinds) {
     state.adopt(&grant, InodeId::ROOT, &name(&inode.to_string()), &attr, Moment::now());
 }
 
-/// With one private directory.
+/// A state with one delegated directory.
 fn with_top() -> State {
     let mut state = State::default();
     adopt(&mut state, TOP, XattrKinds::NONE);
     state
 }
 
-/// Numbers as the namenode gives them: each is given once.
+/// Reserves inode numbers as the namenode does, never giving one out twice.
 fn reserve(state: &mut State, reserving: Reserving) {
     static NEXT: AtomicU64 = AtomicU64::new(1000);
     state.give_numbers(reserving, InodeId(NEXT.fetch_add(reserving.count.into(), Ordering::Relaxed)));
@@ -61,7 +61,7 @@ fn name(text: &str) -> Name {
     Name::new(text).unwrap()
 }
 
-/// What was made, if that was decided here.
+/// The new inode, if the client created it locally.
 fn made(state: &mut State, parent: InodeId, text: &str, node: NewNode) -> Option<InodeId> {
     if let Some(reserving) = state.numbers_wanted() {
         reserve(state, reserving);
@@ -144,12 +144,12 @@ fn what_was_in_a_directory_is_known_until_it_is_shared() {
     let recalled = state.recall(&[below], &CLOSED).unwrap();
     assert_eq!((recalled.directories, recalled.files), (vec![below], Some(Vec::new())));
 
-    // It has an ACL, of which the copy would know nothing.
+    // This directory has an ACL, which the copy would lack.
     let other = InodeId(3);
     adopt(&mut state, other, XattrKinds::DEFAULT_ACL);
     assert!(!state.holds(other));
     assert_eq!(state.recall(&[other], &CLOSED).unwrap().files, Some(Vec::new()));
-    // Whose making is not answered yet.
+    // The creation of this directory has no reply yet.
     assert_eq!(state.recall(&[InodeId(4)], &CLOSED).unwrap().files, None);
 }
 
@@ -177,17 +177,17 @@ fn nothing_is_asked_about_names_that_were_given_up_before_the_namenode_knows_wha
         decided => panic!("{decided:?}"),
     };
     let concerned = vec![TOP, file];
-    // The directory's own name is in one that others see.
+    // The directory's own name is in a directory that other clients can see.
     let remove = Op::Rmdir { parent: InodeId::ROOT, name: name(&TOP.to_string()) };
     assert_eq!(asked(&mut state, remove.clone()), (1, Vec::new(), Vec::new()));
     let lookup = Query::Lookup { parent: InodeId::ROOT, name: name(&TOP.to_string()) };
     assert!(matches!(state.answer(&Caller::ROOT, &lookup), Answered::Ask { after: 1 }));
-    // The leader would let the file go with its last name, and show another name of it without its bytes.
+    // The leader would delete the file with its last name, or show it under another name without its data.
     let unlink = Op::Unlink { parent: TOP, name: name("file"), hold: None };
     let link = Op::Link { inode: file, parent: InodeId::ROOT, name: name("link") };
     assert_eq!(asked(&mut state, unlink.clone()), (1, Vec::new(), concerned.clone()));
     assert_eq!(asked(&mut state, link.clone()), (1, concerned, Vec::new()));
-    // Who makes something there waits for no bytes.
+    // A creation in that directory waits for no data.
     assert_eq!(asked(&mut state, make(TOP, name("new"), NewNode::File)), (1, Vec::new(), Vec::new()));
     state.settled(&[TOP]);
     let (_, sending) = state.next(u64::MAX);
@@ -221,7 +221,7 @@ fn many_files_that_were_replaced_leave_nothing_in_the_copy() {
     assert_eq!(rows(&state), before);
 }
 
-/// Sends everything, as the task that sends does, and makes room.
+/// Sends everything, as the sending task does, and makes room.
 fn send(state: &mut State) {
     loop {
         state.make_room(&CLOSED);
@@ -233,7 +233,7 @@ fn send(state: &mut State) {
     }
 }
 
-/// The numbers that a namenode has reserved and takes for unused.
+/// The inode numbers that a namenode has reserved and counts as unused.
 #[derive(Default)]
 struct Reserved(Vec<std::ops::Range<u64>>);
 
@@ -247,7 +247,7 @@ impl Reserved {
         state.give_numbers(reserving, InodeId(first));
     }
 
-    /// As `apply` uses them up.
+    /// Consumes the numbers as `apply` does.
     fn hear(&mut self, steps: &[Step]) {
         for (step, inode) in steps.iter().filter_map(|step| Some((step, step.inode?.0))) {
             let passed = matches!(step.op, Op::Passed { .. });
@@ -262,7 +262,7 @@ impl Reserved {
 
 #[test]
 fn who_makes_and_removes_files_need_not_wait_for_numbers_nor_for_room_in_the_queue() {
-    // Every second one, all of them, and all of them a while later.
+    // Remove every second file, all files at once, and all files after a delay.
     for (removed, after) in [(2, 0), (1, 0), (1, 3000)] {
         let (mut state, mut reserved) = (with_top(), Reserved::default());
         for number in 0..4 * RESERVE_MAX {
@@ -307,12 +307,12 @@ fn nothing_counts_as_sent_while_something_older_waits() {
     made(&mut state, TOP, "stays", NewNode::Directory).unwrap();
     pass(&mut state, TOP);
     assert_eq!(state.shorten(), 5);
-    // The oldest is told behind the one that stays. So that goes along.
+    // The oldest change is now queued behind the one that stays, so the batch includes both.
     let (steps, sending) = state.next(2);
     let ops: Vec<_> = steps.iter().map(|step| &step.op).collect();
     let passed = Op::Passed { directory: first, entries: 1, changes: 2 };
     assert!(ops.contains(&&passed) && matches!(ops[0], Op::MakeMasked { .. }), "{ops:?}");
-    // Only a part of that was taken.
+    // Only a part of the batch was applied.
     state.done(Sending { count: 1, ..sending });
     assert_eq!(state.sent(), 0);
     let (_, sending) = state.next(u64::MAX);

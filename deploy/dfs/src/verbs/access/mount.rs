@@ -121,10 +121,10 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
             context.out.checked(&time);
         }
     }
-    // Absolute, because the process that serves leaves this folder.
+    // The path must be absolute, because the mount's process changes its working directory.
     let cluster = absolute(&wishes.cluster.clone().map_or_else(|| context.global.cluster.clone(), cluster_file))?;
     args.pid_file = args.pid_file.as_deref().map(absolute).transpose()?;
-    // Before anything else: what is wrong with the cluster file is told here and not in a log.
+    // Read the cluster file first, so that its errors are printed here and not in a log.
     let config = context.config_at(&cluster)?;
     let recovery = recovery::directory(wishes.recovery.as_deref(), &absolute(&args.dir)?)?;
     let cache = wishes.cache(&absolute(&args.dir)?)?;
@@ -152,7 +152,7 @@ pub(super) fn session_folder() -> Option<PathBuf> {
         false => PathBuf::from(std::env::var_os("XDG_RUNTIME_DIR")?),
     };
     let folder = parent.join("dfs");
-    // Without one, what a killed mount had is free when its lease is over.
+    // Without this directory, a killed mount's locks and delegations are freed only when its lease expires.
     match fs::DirBuilder::new().mode(0o700).create(&folder) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => None,
         _ => Some(folder),
@@ -196,7 +196,7 @@ async fn start_in_background(context: &Context, args: &Args, wishes: &MountWishe
         if ended.is_some() || limit.is_some_and(|limit| started.elapsed() >= limit) {
             let failure = reason(&log_path, &dir, ended.and_then(|status| status.code()));
             if ended.is_none() {
-                // It would mount at some later time, when nobody expects it.
+                // The process would otherwise mount later, when the user does not expect it.
                 let _ = child.kill();
                 let _ = child.wait();
             }
@@ -265,7 +265,7 @@ fn make_log(dir: &Path) -> Result<(PathBuf, fs::File)> {
     if rustix::process::geteuid().is_root() {
         let name: Vec<_> = dir.iter().skip(1).map(|part| part.to_string_lossy()).collect();
         let path = Path::new(ROOT_LOGS).join(format!("dfs-mount-{}.log", name.join("-")));
-        // There may be none, or a mount of this folder in another namespace may be about to make one.
+        // There may be no earlier log, or a mount of this directory in another namespace may be about to create one.
         let _ = fs::rename(&path, path.with_extension("log.1"));
         if let Ok(file) = create(&path) {
             return Ok((path, file));
@@ -290,7 +290,7 @@ fn discard_log(path: &Path) {
     }
 }
 
-/// What the process said when it could not mount, with its exit code where there is one.
+/// The error that the process logged when it could not mount, with its exit code if it has one.
 fn reason(log: &Path, dir: &Path, code: Option<i32>) -> Failure {
     let lines = log_tail(log);
     let message = lines.iter().find_map(|line| line.strip_prefix("error: "));

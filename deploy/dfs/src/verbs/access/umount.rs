@@ -11,7 +11,7 @@ use tokio::process::Command;
 
 use crate::local::mounts::{self, Unmount};
 
-/// How long a mount may take to store what is left: longer than its own deadline, unless that was made long.
+/// How long a mount may take to store its pending changes. It exceeds the mount's own deadline, unless that was raised.
 const STORE_WAIT: Duration = Duration::from_secs(60);
 
 /// How long `--lazy` and `--force` wait for the mount's losses. A running mount answers without the cluster.

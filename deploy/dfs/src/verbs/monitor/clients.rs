@@ -31,7 +31,7 @@ enum Task {
     Evict(evict::Args),
 }
 
-/// A client that lives is heard every third of its lease, which is 15 s.
+/// A live client renews its lease, which is 15 s, at each third of it.
 const SILENT: Duration = Duration::from_secs(8);
 
 pub async fn run(context: &Context, args: Args) -> Result {

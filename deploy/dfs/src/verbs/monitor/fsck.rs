@@ -41,7 +41,7 @@ pub struct Args {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Verdict {
     Healthy,
-    /// Everything can be read, but copies are lacking.
+    /// All data is readable, but replicas are missing.
     Degraded,
     Corrupt,
 }

@@ -218,7 +218,7 @@ fn print(context: &Context, args: &Args, status: &Status, verdict: &Verdict) -> 
         context.out.object(object)?;
     } else {
         if args.watch && context.out.stdout_is_terminal {
-            // Home, and clear what is below: the block stays in place.
+            // Move the cursor home and clear the screen, so that the report stays in place.
             context.out.bytes(b"\x1b[H\x1b[J")?;
         }
         let mut last_rows =

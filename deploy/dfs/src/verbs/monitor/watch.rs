@@ -194,7 +194,7 @@ fn live(status: &Status) -> usize {
     status.datanodes.iter().filter(|node| node.liveness == Liveness::Live).count()
 }
 
-/// Bytes copied per second, from one look to the next at the same leader.
+/// Measures the bytes copied per second between two samples from the same leader.
 #[derive(Default)]
 struct Pace {
     last: Option<(NodeId, u64, Instant)>,

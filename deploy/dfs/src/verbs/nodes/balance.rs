@@ -43,9 +43,10 @@ enum Switch {
 }
 
 const POLL: Duration = Duration::from_millis(500);
-/// For a line of progress where nobody watches.
+/// The interval between progress lines if the output is not a terminal.
 const TELL_EVERY: Duration = Duration::from_secs(10);
-/// The leader looks once a second, and heartbeats come once a second: what is even now was even for so long.
+/// How long the cluster must stay balanced before the wait ends. The leader checks once a second, and heartbeats come
+/// once a second.
 const SETTLED: Duration = Duration::from_secs(4);
 
 pub async fn run(context: &Context, args: Args) -> Result {
@@ -68,7 +69,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     show(context, &totals.checked(context), &names)
 }
 
-/// Asks until nothing has been left to do for a moment, or nothing can be done.
+/// Polls until the cluster has been balanced for a moment, or balancing cannot continue.
 async fn wait(context: &Context, dfs: &Dfs) -> Result<Totals> {
     let (mut told, mut even_since) = (None::<Instant>, None::<Instant>);
     loop {
@@ -138,7 +139,7 @@ fn show(context: &Context, status: &Status, names: &NodeNames) -> Result {
     context.out.say(summary(status))
 }
 
-/// How far balancing has come.
+/// A summary of the balancer's progress.
 fn summary(status: &Status) -> String {
     let balance = &status.balance;
     let left = match balance.left_bytes {
@@ -165,19 +166,19 @@ fn summary(status: &Status) -> String {
     format!("disk usage differs by {:.1}%; {left}{moving}{moved}{crowded}", apart(status))
 }
 
-/// Bytes in all and free on the working disks.
+/// The total and the free bytes of the working disks.
 fn room(node: &DatanodeStatus) -> (u64, u64) {
     let good = || node.volumes.iter().filter(|volume| volume.failed.is_none() && !volume.draining);
     (good().map(|volume| volume.total_bytes).sum(), good().map(|volume| volume.free_bytes).sum())
 }
 
-/// Of a hundred; `None` without a disk.
+/// The disk usage in percent, or `None` without a disk.
 fn full(node: &DatanodeStatus) -> Option<f64> {
     let (total, free) = room(node);
     (total > 0).then(|| total.saturating_sub(free) as f64 * 100.0 / total as f64)
 }
 
-/// Points of a hundred between the fullest and the emptiest node that is live and in service.
+/// The difference in percentage points between the fullest and the emptiest datanode that is live and in service.
 pub fn apart(status: &Status) -> f64 {
     let serving = status.datanodes.iter().filter(|node| node.liveness == Liveness::Live && node.duty == Duty::Serving);
     let shares: Vec<f64> = serving.filter_map(full).collect();

@@ -130,6 +130,6 @@ fn verify(context: &Context, file: &Path) -> Result {
             if sound { context.out.paint(Tone::Good, "intact") } else { context.out.paint(Tone::Bad, "DAMAGED") };
         context.out.line(format!("  {word}"))?;
     }
-    // Told in the answer already.
+    // The output has already reported the damage.
     if sound { Ok(()) } else { Err(Failure::silent(Exit::Corrupt)) }
 }

@@ -35,9 +35,9 @@ pub struct Args {
 }
 
 const POLL: Duration = Duration::from_millis(500);
-/// For a line of progress where nobody watches.
+/// The interval between progress lines if the output is not a terminal.
 const TELL_EVERY: Duration = Duration::from_secs(10);
-/// A datanode that has not taken the wish after so long did not get it: it is told again.
+/// If a datanode has not accepted the request after this long, the request was lost and the command repeats it.
 const REPEAT: Duration = Duration::from_secs(10);
 
 pub async fn run(context: &Context, args: Args) -> Result {
@@ -109,7 +109,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     }
 }
 
-/// The nodes that were named, which must be there and live; or all that are live.
+/// The named datanodes, which must exist and be live, or else all live datanodes.
 fn wanted(status: &Status, named: &[NodeId], names: &NodeNames) -> Result<Vec<NodeId>> {
     if named.is_empty() {
         let live = status.datanodes.iter().filter(|node| node.liveness == Liveness::Live);

@@ -205,7 +205,7 @@ fn path_of(place: &Where) -> Result<String> {
     })
 }
 
-/// What to do about a refusal.
+/// Adds a hint to a refusal.
 fn refused(failure: Failure, request: &Manage, name: &str) -> Failure {
     let hint = match (request, failure.wire_kind()) {
         (Manage::DrainVolume { .. }, Some(ErrorKind::NotSupported)) => {
@@ -286,7 +286,7 @@ fn state(node: &DatanodeStatus, volume: &VolumeStatus) -> &'static str {
     }
 }
 
-/// What is wrong with a volume: sentences, each with the command that it leads to.
+/// Describes the problems of a volume, each with the command that addresses it.
 fn advice(node: &str, state: &str, volume: &VolumeStatus) -> Vec<(String, String)> {
     let (shown, path) = (escape(&volume.path), quote(&volume.path));
     match (&volume.failed, state) {

@@ -199,7 +199,7 @@ async fn add(context: &Context, args: &Add) -> Result {
     }
     if !args.namenode {
         let mut config = config;
-        // One that is not formed yet has no others.
+        // A cluster that is not formed yet has no datanodes that the file lacks.
         if let Ok(status) = status::ask_leader(&Dfs::connect(&config, Options::default()).await?).await {
             let here = status.datanodes.iter().map(|node| (node.node, node.addr));
             let gone = status.removed.iter().map(|node| (*node, NOWHERE));
@@ -261,7 +261,7 @@ async fn add_group(
     context.out.command(format!("dfs group add {group}"))
 }
 
-/// The folder of `dfs cluster new`, by its cluster file.
+/// The directory of `dfs cluster new`, found through its cluster file.
 fn of_machines(context: &Context) -> Result<Layout> {
     let layout = Layout::of(None, &context.global.cluster)?;
     load_config(&layout.cluster_toml())?;
@@ -281,14 +281,14 @@ fn this_program() -> Result<PathBuf> {
     std::env::current_exe().map_err(|error| Failure::io("cannot find this program", &error))
 }
 
-/// What was made for some machines.
+/// The directories that were generated for some machines.
 struct Made<'a> {
     context: &'a Context,
     layout: &'a Layout,
     config: &'a ClusterConfig,
     machines: &'a [Machine],
     setup: &'a Setup,
-    /// A namenode that came later, in a folder of its own.
+    /// A namenode that was added later, in its own directory.
     later: Option<&'a NamenodeAddr>,
 }
 
@@ -315,7 +315,7 @@ impl Made<'_> {
         nodes.map(Member::name).collect()
     }
 
-    /// Says what there is, and how it gets to where it belongs.
+    /// Prints what was generated, and how to install it.
     fn list(&self) -> Result {
         let out = &self.context.out;
         let mut table = Table::default();
@@ -384,7 +384,7 @@ async fn form(context: &Context) -> Result {
     let claimed = ready::claim_root(&config).await?;
     let status = loop {
         let missing = match progress.during(status::ask_leader(&dfs)).await {
-            // Also if a node is missing, and for as long as somebody has not said otherwise.
+            // Do this even if a node is missing, unless an administrator has already configured the trash.
             Ok(status) if status.trash.is_none() => {
                 ready::start_trash(&dfs).await?;
                 continue;
@@ -404,7 +404,7 @@ async fn form(context: &Context) -> Result {
         tokio::time::sleep(POLL).await;
     };
     status::warn_of_ignored_replication(context, &config, &status);
-    // Of both there may be some that the file does not name.
+    // The cluster may have namenodes and datanodes that the file does not name.
     let (namenodes, datanodes) = (status.namenodes.len(), status.datanodes.len());
     if context.out.json {
         let elapsed_ms = start.elapsed().as_millis() as u64;
@@ -463,7 +463,7 @@ async fn broken_path(dfs: &Dfs, names: &NodeNames) -> Option<String> {
     status::paths::between_nodes(&status::paths::ask(dfs).await, names).into_iter().next()
 }
 
-/// A node that the leader does not hear.
+/// A node that the leader has not heard from.
 fn missing<'a>(config: &'a ClusterConfig, status: &Status) -> Option<&'a str> {
     let heard = |id| status.namenodes.iter().any(|node| node.node == id && node.reachable);
     let live = |id| status.datanodes.iter().any(|node| node.node == id && node.liveness == Liveness::Live);

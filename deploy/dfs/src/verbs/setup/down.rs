@@ -26,11 +26,11 @@ pub struct Args {
     dir: Option<PathBuf>,
 }
 
-/// Time for an orderly stop: a datanode syncs, a leader hands over.
+/// The time for an orderly stop, in which a datanode syncs and a leader transfers its leadership.
 const GRACE: Duration = Duration::from_secs(20);
 
-/// A mount takes up to 67 s to store what was written when the namenodes fail over meanwhile (`fuse/src/mount.rs`), and
-/// what it has not stored when it is killed is lost.
+/// A mount takes up to 67 s to store its pending writes if the namenodes fail over meanwhile (`fuse/src/mount.rs`).
+/// Killing it loses whatever it has not stored.
 const MOUNT_GRACE: Duration = Duration::from_secs(75);
 
 /// After SIGKILL the kernel needs a moment, longer if the disk is slow.
@@ -49,7 +49,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let start = Instant::now();
     let mut tally = Tally::default();
     let mut stopped = 0;
-    // Clients before what they use, data before the metadata that describes it.
+    // Stop the clients first, and the datanodes before the namenodes.
     for (kind, name) in [
         (Kind::Gateway, "gateway"),
         (Kind::Mount, "mounts"),
@@ -92,7 +92,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     tally.end()
 }
 
-/// Asks all of them to stop, waits, and kills those that do not; how many there were.
+/// Asks these processes to stop, waits, and kills those that remain. Returns how many were running.
 async fn stop_all(
     context: &Context,
     layout: &Layout,
@@ -134,7 +134,7 @@ async fn stop_all(
                 context.out.keep_going(tally, Err(failure.hint(format!("{} has the details", log.display()))))?;
             }
         }
-        // A file that stays would only name a number that is somebody else's one day.
+        // A stale PID file could one day name another process.
         let _ = std::fs::remove_file(layout.pid(*member));
     }
     Ok(running.len())
@@ -147,10 +147,10 @@ fn exit_report(log: &Path, offset: u64, start: &str) -> Option<String> {
     log.lines().map_while(|line| line.ok()).find_map(|line| Some(line.split_once(start)?.1.to_owned()))
 }
 
-/// A mount whose process was killed stays in the mount table and answers nobody.
+/// Detaches the mounts whose processes were killed. They stay in the mount table but no longer answer.
 fn detach_dead_mounts(context: &Context, config: &ClusterConfig, tally: &mut Tally) -> Result {
     for mount in &config.mounts {
-        // Dead ones may lie on top of each other; the bound is for a table that changes under us.
+        // Dead mounts may be stacked. The bound guards against a table that keeps changing.
         for _ in 0..16 {
             let done = match mounts::mounted_at(&mount.dir) {
                 Ok(Some(kind)) if kind == FUSE_TYPE => mounts::unmount_top(&mount.dir, Unmount::Lazy),
@@ -184,7 +184,7 @@ mod tests {
         let mut shell = Command::new("sh");
         shell.args(["-c", "trap '' TERM; echo; read x"]).arg(layout.folder(member).join("x"));
         let mut child = shell.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        // It says so when it has stopped listening.
+        // The process writes to stdout once it ignores the signal.
         child.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
         std::fs::write(layout.pid(member), child.id().to_string()).unwrap();
         child
@@ -195,7 +195,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout { dir: dir.path().to_owned() };
         let context = Context::new(Cli::try_parse_from(["dfs", "--quiet", "down"]).unwrap().global);
-        // What a mount has not stored is lost with it; a datanode has synced what it was asked to.
+        // Killing a mount loses its pending changes, whereas a datanode has synced what it was asked to.
         for (kind, exit) in [(Kind::Mount, Some(Exit::Failed)), (Kind::Datanode, None)] {
             let members = Member::all(kind, 1);
             let mut child = deaf(&layout, members[0]);

@@ -175,7 +175,8 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     report.end(&status, serving.as_ref(), started, start.elapsed())
 }
 
-/// Makes a new cluster, or reads the one that is there. What a new one has claimed is to be held until its nodes run.
+/// Creates a new cluster, or reads the existing one. The caller holds a new cluster's claim on its ports until the
+/// nodes run.
 fn prepare(args: &Args, layout: &Layout) -> Result<(Settings, ClusterConfig, Option<Claim>)> {
     let wishes = Wishes {
         namenodes: args.namenodes,
@@ -255,18 +256,18 @@ fn add_mounts(args: &Args, layout: &Layout, config: &mut ClusterConfig) -> Resul
     Ok(())
 }
 
-/// The mount point's real path; made if it is missing.
+/// The mount point's real path. Creates the directory if it is missing.
 fn make_mount_point(dir: &Path) -> Result<PathBuf> {
     match fs::create_dir_all(dir) {
         Ok(()) => {}
-        // A dead mount cannot be read and is there all the same.
+        // A dead mount cannot be read, but its directory exists.
         Err(_) if mounts::resolve(dir).is_ok_and(|path| matches!(mounts::mounted_at(&path), Ok(Some(_)))) => {}
         Err(error) => return Err(Failure::local(dir, &error).at("mount point")),
     }
     mounts::resolve(dir)
 }
 
-/// Starts those that do not run and were not removed from the cluster; how many that were.
+/// Starts the members that are not running and were not removed from the cluster. Returns how many it started.
 pub fn start_members(
     layout: &Layout,
     settings: &Settings,
@@ -284,7 +285,7 @@ pub fn start_members(
     Ok(started)
 }
 
-/// Whether it had to be started.
+/// Returns whether the member had to be started.
 pub fn start_member(
     layout: &Layout,
     settings: &Settings,
@@ -319,7 +320,7 @@ fn address(config: &ClusterConfig, member: Member) -> Option<std::net::SocketAdd
 /// A running gateway, and the access key to print.
 type Serving = (Gateway, Option<AccessKey>);
 
-/// What `up` tells, a line as each part is ready.
+/// The output of `up`, which prints a line as each part becomes ready.
 struct Report<'a> {
     context: &'a Context,
     layout: &'a Layout,

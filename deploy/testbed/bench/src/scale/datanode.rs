@@ -26,7 +26,7 @@ const AWAIT_DEADLINE: Duration = Duration::from_secs(15);
 /// On a busy machine, a connection may time out more than once.
 const REGISTRATION_DEADLINE: Duration = Duration::from_secs(60);
 pub const VOLUMES: u64 = 12;
-/// Of every chunk that `dfs synthesize` makes.
+/// The epoch of every chunk that `dfs synthesize` creates.
 const EPOCH: Epoch = Epoch(2);
 
 pub fn digest(chunk: ChunkId) -> u64 {
@@ -225,7 +225,7 @@ impl Datanode {
                 Some(_) => Outcome::Verified { chunk, epoch, len },
                 None => Outcome::Bad { chunk, epoch, reason: "the replica is missing".to_owned() },
             }),
-            // The other orders concern bytes, and there are none.
+            // The other orders concern chunk data, which a simulated datanode does not have.
             _ => {}
         }
     }

@@ -1,6 +1,6 @@
-//! Faults at system calls, by strace: a process that dies at the k-th of them, a sync that fails or is slow.
+//! Faults that strace injects at system calls: a process dies at its k-th call, or a sync fails or is slow.
 //!
-//! strace counts calls for each thread by itself.
+//! strace counts the calls of each thread separately.
 
 use std::fs;
 use std::process::{Child, Command, Stdio};
@@ -13,16 +13,16 @@ use super::{Fault, poll_until};
 use crate::local::Cluster;
 use crate::worker::parent_of_running;
 
-/// Kinds of calls by which a process changes something outside of itself.
+/// The kinds of system call that have an effect outside the process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Calls {
-    /// What makes bytes durable.
+    /// Calls that make data durable.
     Sync,
-    /// What writes bytes.
+    /// Calls that write data.
     Write,
-    /// What makes, moves, cuts and removes files. There are few of these.
+    /// Calls that create, move, truncate and remove files. They are rare.
     Names,
-    /// What tells others: requests to nodes, and a mount's answers to its kernel.
+    /// Calls that send messages: requests to nodes, and a mount's replies to its kernel.
     Send,
 }
 
@@ -85,7 +85,7 @@ impl CrashPoint<'_> {
         self.cluster.has_died(&self.node)
     }
 
-    /// Starts the process again; one that has not come to the call is killed first, now.
+    /// Restarts the process. If it has not reached the call yet, this kills it first.
     pub fn undo(mut self) -> Result<()> {
         self.end()
     }
@@ -106,8 +106,8 @@ impl Drop for CrashPoint<'_> {
     }
 }
 
-/// Syncs of `node` fail with EIO, without having been tried: the `nth` of each thread, and with `for_ever` all
-/// that follow.
+/// Makes syncs of `node` fail with EIO without running them: the `nth` sync of each thread, and with `for_ever` all
+/// later ones too.
 pub fn sync_fails<'a>(cluster: &'a Cluster, node: &str, nth: u64, for_ever: bool) -> Result<Fault<'a>> {
     let more = if for_ever { "+" } else { "" };
     let inject = format!("inject={}:error=EIO:when={nth}{more}", Calls::Sync.list());
@@ -115,7 +115,7 @@ pub fn sync_fails<'a>(cluster: &'a Cluster, node: &str, nth: u64, for_ever: bool
     Ok(Fault::new(format!("sync number {nth}{more} of {node} fails"), move || end_tracer(tracer)))
 }
 
-/// Each sync of `node` begins so much later.
+/// Delays each sync of `node` by `delay`.
 pub fn sync_is_slow<'a>(cluster: &'a Cluster, node: &str, delay: Duration) -> Result<Fault<'a>> {
     let inject = format!("inject={}:delay_enter={}", Calls::Sync.list(), delay.as_micros());
     let tracer = trace(cluster, node, Calls::Sync.list(), &inject)?;
@@ -130,7 +130,7 @@ pub fn sync_is_skipped<'a>(cluster: &'a Cluster, node: &str) -> Result<Fault<'a>
 
 const ATTACH_DEADLINE: Duration = Duration::from_secs(10);
 
-/// Attaches, and returns when it is in force.
+/// Attaches strace, and returns once the injection is active.
 fn trace(cluster: &Cluster, node: &str, calls: &str, inject: &str) -> Result<Child> {
     let pid = cluster.worker_pid(node)?;
     let mut command = Command::new("strace");
@@ -138,7 +138,7 @@ fn trace(cluster: &Cluster, node: &str, calls: &str, inject: &str) -> Result<Chi
     command.args(["-e", &format!("trace={calls}"), "-e", inject]).stdin(Stdio::null());
     let mut tracer = command.spawn().context("strace, of the package strace")?;
     let attached = poll_until(ATTACH_DEADLINE, "strace attaches", || {
-        // It may have died before strace came, or at its very first call.
+        // The process may have died before strace attached, or at its first call.
         if parent_of_running(pid).is_none() {
             return Ok(true);
         }
@@ -164,13 +164,13 @@ fn threads_are_traced(pid: Pid) -> bool {
     })
 }
 
-/// How long strace may take to let go of a process.
+/// How long strace may take to detach from a process.
 const DETACH_DEADLINE: Duration = Duration::from_secs(3);
 
-/// SIGTERM has strace let go of the process, which goes on. Now and then it waits for ever for a thread that was killed
-/// under it; SIGKILL makes the kernel let go for it.
+/// On SIGTERM, strace detaches and the process continues. Sometimes strace waits forever for a traced thread that was
+/// killed. SIGKILL then makes the kernel detach it.
 fn end_tracer(mut tracer: Child) -> Result<()> {
-    // Gone already is as good.
+    // The tracer may have exited already.
     let _ = kill_process(Pid::from_child(&tracer), Signal::TERM);
     if poll_until(DETACH_DEADLINE, "strace ends", || Ok(tracer.try_wait()?.is_some())).is_err() {
         tracer.kill()?;

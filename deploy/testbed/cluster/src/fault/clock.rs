@@ -1,10 +1,10 @@
-//! Clocks that are wrong: a node's wall clock jumps while it runs or runs at another rate, or its monotonic clocks
-//! stand elsewhere than those of the others.
+//! Clock faults: a node's wall clock jumps or runs at another rate, or its monotonic clocks are offset from those of
+//! the other nodes.
 //!
-//! The kernel has one wall clock for everybody. libfaketime, loaded before the C library of one process, adds an offset
-//! to what that process is told, and reads the offset from a file at every question. What asks the kernel without the C
-//! library (leases do, by way of rustix) is not reached by it: the monotonic clocks are left alone here, and are moved
-//! by a time namespace instead, which the kernel itself applies to every question.
+//! The kernel has one wall clock for all processes. libfaketime, preloaded into one process, adds an offset to the time
+//! that the process sees, and reads that offset from a file at every call. It does not affect code that bypasses the C
+//! library, as leases do through rustix. So libfaketime leaves the monotonic clocks alone here. A time namespace shifts
+//! them instead, which the kernel itself applies to every call.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -17,15 +17,15 @@ use anyhow::{Context, Result, ensure};
 use super::{Fault, poll_until, tool};
 use crate::local::Cluster;
 
-/// Where Debian's libfaketime is, by architecture. The variant for programs with threads.
+/// The paths of Debian's multithreaded libfaketime, by architecture.
 pub const LIBRARIES: [&str; 2] =
     ["/usr/lib/x86_64-linux-gnu/faketime/libfaketimeMT.so.1", "/usr/lib/aarch64-linux-gnu/faketime/libfaketimeMT.so.1"];
 
-/// For a process that was just started to have loaded its libraries.
+/// How long a new process may take to load its libraries.
 const LOADED_DEADLINE: Duration = Duration::from_secs(20);
 
-/// libfaketime's shared memory of processes that are killed stays behind. Dropped when they are gone, this removes what
-/// has come since it was made.
+/// Killed processes leave libfaketime's shared memory behind. Drop this after they have ended, to remove the shared
+/// memory that has appeared since it was created.
 pub struct Leftovers(BTreeSet<PathBuf>);
 
 impl Leftovers {
@@ -73,13 +73,13 @@ pub fn preload(dir: &Path) -> Result<String> {
 pub struct Clocks {
     /// The value of `LD_PRELOAD`.
     preload: String,
-    /// The file with its offset, for each of them.
+    /// The offset file of each process.
     offsets: BTreeMap<String, PathBuf>,
 }
 
 impl Clocks {
-    /// Starts these processes anew, each with a clock that can be set and still tells the true time. The files are kept
-    /// in `dir`.
+    /// Restarts these processes, each with a settable clock that starts at the true time. The offset files are kept in
+    /// `dir`.
     pub fn install(cluster: &Cluster, names: &[String], dir: &Path) -> Result<Clocks> {
         let offsets = names.iter().map(|name| (name.clone(), dir.join(format!("{name}.clock")))).collect();
         let clocks = Clocks { preload: preload(dir)?, offsets };
@@ -91,15 +91,15 @@ impl Clocks {
         Ok(clocks)
     }
 
-    /// The wall clock of a process jumps by so many seconds. Undone, it jumps back.
+    /// Makes the wall clock of a process jump by `seconds`. Undoing the fault makes it jump back.
     pub fn jump(&self, name: &str, seconds: i64) -> Result<Fault<'_>> {
         self.set(name, seconds)?;
         let back = name.to_owned();
         Ok(Fault::new(format!("clock of {name} {seconds:+} s"), move || self.set(&back, 0)))
     }
 
-    /// A process is killed and started where the clocks that nobody sets are ahead by so many seconds. Undone, it is
-    /// killed again and started with the clocks of all.
+    /// Kills a process and restarts it with its monotonic clocks ahead by `seconds`. Undoing the fault kills it again
+    /// and restarts it with the normal clocks.
     pub fn start_ahead<'a>(&'a self, cluster: &'a Cluster, name: &str, seconds: u64) -> Result<Fault<'a>> {
         cluster.kill(name)?;
         let seconds = seconds.to_string();
@@ -112,8 +112,8 @@ impl Clocks {
         Ok(fault)
     }
 
-    /// A process is killed and started with a wall clock that begins with the true time and runs at so many percent of
-    /// its rate. Undone, it is killed again and started with the time of all.
+    /// Kills a process and restarts it with a wall clock that starts at the true time and runs at `percent` of the true
+    /// rate. Undoing the fault kills it again and restarts it with the true time.
     pub fn start_at_rate<'a>(&'a self, cluster: &'a Cluster, name: &str, percent: u64) -> Result<Fault<'a>> {
         cluster.kill(name)?;
         let back = name.to_owned();
@@ -136,7 +136,7 @@ impl Clocks {
         self.write(name, &format!("{seconds:+}\n"))
     }
 
-    /// Written aside and renamed: half an offset would be another one.
+    /// Writes a temporary file and renames it, because a partly written offset would read as a different one.
     fn write(&self, name: &str, text: &str) -> Result<()> {
         let file = self.file(name)?;
         let new = file.with_extension("new");
@@ -144,7 +144,8 @@ impl Clocks {
         Ok(())
     }
 
-    /// Runs the start script below `prefix`, with the library, and waits until the process has loaded it.
+    /// Runs the start script under the command `prefix` with the library preloaded, and waits until the process has
+    /// loaded it.
     fn start(&self, cluster: &Cluster, name: &str, prefix: &[&str]) -> Result<()> {
         let script = cluster.dir().join(format!("{name}.start"));
         let mut command = match prefix {

@@ -1,4 +1,4 @@
-//! Replicas that a disk returns wrongly. There is no undo: getting rid of such damage is what is tried.
+//! Corrupts replicas on disk. These faults have no undo, because the tests check that the cluster repairs the damage.
 
 use std::fs::{self, File, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -9,7 +9,7 @@ use anyhow::{Context, Result, ensure};
 use crate::audit::DiskReplica;
 use crate::dice::Dice;
 
-/// What a disk does to a file.
+/// The ways in which a disk can corrupt a file.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Damage {
     /// One bit of the data.
@@ -20,7 +20,7 @@ pub enum Damage {
     ZeroedSector,
     /// The end is missing.
     Truncated,
-    /// There is something behind the end.
+    /// The file has extra bytes after its end.
     Grown,
 }
 
@@ -39,14 +39,15 @@ impl Damage {
     }
 }
 
-/// From datanode/FORMAT.md: where the index and the data of a chunk file begin, and how long an entry is.
+/// The offsets of a chunk file's index and data, and the size of an index entry, from datanode/FORMAT.md.
 pub(super) const INDEX_START: u64 = 4096;
 pub(super) const ENTRY_BYTES: u64 = 64;
 pub(super) const DATA_START: u64 = 1_052_672;
 
 const SECTOR: usize = 512;
 
-/// Damages a chunk file in place. The modification time stays, as it does when a disk decays. Says what was done.
+/// Damages a chunk file in place, and returns a description of the damage. The modification time stays the same, as it
+/// does with bit rot.
 pub fn damage(replica: &DiskReplica, damage: Damage, dice: &mut Dice) -> Result<String> {
     ensure!(replica.len_bytes > 0, "{} holds nothing that could be damaged", replica.path.display());
     let path = &replica.path;
@@ -63,7 +64,7 @@ fn apply(file: &File, replica: &DiskReplica, damage: Damage, dice: &mut Dice) ->
     match damage {
         Damage::FlippedBit => flip(file, DATA_START + dice.between(0, len - 1), dice),
         Damage::FlippedIndexBit => {
-            // An entry has 8 bytes that carry nothing and are checked all the same.
+            // An entry has 8 unused bytes, which are checked too.
             flip(file, INDEX_START + dice.between(0, replica.frames * ENTRY_BYTES - 1), dice)
         }
         Damage::ZeroedSector => {
@@ -73,7 +74,7 @@ fn apply(file: &File, replica: &DiskReplica, damage: Damage, dice: &mut Dice) ->
             let mut old = vec![0; bytes];
             file.read_exact_at(&mut old, at)?;
             if old.iter().all(|byte| *byte == 0) {
-                // Zeroed it would be as it was.
+                // Zeroing the sector would not change it.
                 return flip(file, at, dice);
             }
             file.write_all_at(&vec![0; bytes], at)?;
@@ -100,7 +101,7 @@ fn flip(file: &File, at: u64, dice: &mut Dice) -> Result<u64> {
     Ok(at)
 }
 
-/// Flips a bit of one byte of the chunk: done to all of its replicas, nothing is left to read it from.
+/// Flips a bit in one byte of the chunk. If this is done to all replicas, that byte has no intact copy.
 pub fn flip_at(replica: &DiskReplica, chunk_offset: u64) -> Result<()> {
     let file = OpenOptions::new().read(true).write(true).open(&replica.path)?;
     let mut byte = [0];
@@ -110,7 +111,7 @@ pub fn flip_at(replica: &DiskReplica, chunk_offset: u64) -> Result<()> {
     Ok(file.sync_all()?)
 }
 
-/// Two chunk files get each other's names.
+/// Swaps the names of two chunk files.
 pub fn swap(a: &DiskReplica, b: &DiskReplica) -> Result<String> {
     let aside = a.path.with_extension("swap");
     fs::rename(&a.path, &aside)?;
@@ -119,7 +120,7 @@ pub fn swap(a: &DiskReplica, b: &DiskReplica) -> Result<String> {
     Ok(format!("chunks {} and {} swapped on {}", a.chunk, b.chunk, a.node))
 }
 
-/// Flips a bit of any file, a database's for example. Says where.
+/// Flips a bit in any file, such as a database's, and returns the offset.
 pub fn flip_somewhere(path: &Path, dice: &mut Dice) -> Result<u64> {
     let file = OpenOptions::new().read(true).write(true).open(path).with_context(|| path.display().to_string())?;
     let len = file.metadata()?.len();

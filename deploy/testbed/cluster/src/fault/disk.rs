@@ -1,4 +1,4 @@
-//! Disks that are full, that fail, that come back empty or old.
+//! Disks that fill up, fail, or return empty or with old data.
 
 use std::fs::{self, OpenOptions};
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use super::power::{Disk, folder, unmount};
 use super::{Fault, tool};
 use crate::local::Cluster;
 
-/// Fills a node's file system to the last block. Undone, the room is free again and the node runs on.
+/// Fills a node's file system to the last block. Undoing the fault frees the space, and the node keeps running.
 pub fn fill<'a>(cluster: &'a Cluster, node: &str) -> Result<Fault<'a>> {
     let ballast = folder(cluster, node).join("ballast");
     let path = ballast.clone();
@@ -20,7 +20,7 @@ pub fn fill<'a>(cluster: &'a Cluster, node: &str) -> Result<Fault<'a>> {
     });
     let file = OpenOptions::new().create_new(true).write(true).open(&ballast)?;
     let mut end = 0;
-    // Large steps first; the last ones take what single blocks are left.
+    // Start with large steps. The last ones take the remaining single blocks.
     for step in [64 << 20, 1 << 20, 64 << 10, 4096] {
         while fallocate(&file, FallocateFlags::empty(), end, step).is_ok() {
             end += step;
@@ -30,7 +30,7 @@ pub fn fill<'a>(cluster: &'a Cluster, node: &str) -> Result<Fault<'a>> {
     Ok(fault)
 }
 
-/// The disk of a running node fails: every access is an error from now on. Undone, the node is started again on
+/// Fails the disk of a running node, so that every access returns an error. Undoing the fault restarts the node with
 /// what the disk holds.
 pub fn fail<'a>(cluster: &'a Cluster, node: &str) -> Result<Fault<'a>> {
     Disk::open(&folder(cluster, node))?.shut_down()?;
@@ -42,7 +42,7 @@ pub fn fail<'a>(cluster: &'a Cluster, node: &str) -> Result<Fault<'a>> {
     }))
 }
 
-/// The node is stopped and finds its data folder empty. Undone, it has its data again and runs.
+/// Stops the node and empties its data folder. Undoing the fault restores the data and starts the node.
 pub fn empty<'a>(cluster: &'a Cluster, node: &str) -> Result<Fault<'a>> {
     cluster.kill(node)?;
     let (data, aside) = (folder(cluster, node).join("data"), folder(cluster, node).join("data.aside"));
@@ -57,7 +57,7 @@ pub fn empty<'a>(cluster: &'a Cluster, node: &str) -> Result<Fault<'a>> {
     }))
 }
 
-/// A node's data as it was at some moment, to be put back later: an old image of a disk.
+/// A copy of a node's data, which a test restores later to simulate an old disk image.
 pub struct OldImage {
     node: String,
     copy: PathBuf,
@@ -73,7 +73,8 @@ impl OldImage {
         Ok(OldImage { node: node.to_owned(), copy })
     }
 
-    /// Stops the node and gives it the old data. It is not started. Undone, it has its newer data again and runs.
+    /// Stops the node and restores the old data, without starting the node. Undoing the fault restores the newer data
+    /// and starts the node.
     pub fn put_back<'a>(&self, cluster: &'a Cluster) -> Result<Fault<'a>> {
         cluster.kill(&self.node)?;
         let node = self.node.clone();
@@ -89,7 +90,7 @@ impl OldImage {
     }
 }
 
-/// Sparse files stay sparse and times stay as they are.
+/// Preserves holes and timestamps.
 fn copy_folder(from: &Path, to: &Path) -> Result<()> {
     tool(Command::new("cp").args(["-a", "--sparse=always"]).arg(from).arg(to))
 }

@@ -1,7 +1,7 @@
-//! Links that are cut, both ways or one way, and links that lose packets. For a cluster that was started with
-//! `--netns`, in which every process has a network namespace and an address of its own.
+//! Cuts links in one or both directions, and makes links lose packets. The cluster must have been started with
+//! `--netns`, which gives every process its own network namespace and address.
 //!
-//! Packets are dropped where they arrive: the sender is told nothing, as on a real network.
+//! The receiver's namespace drops the packets, so the sender gets no error, as on a real network.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ pub struct Network {
     places: BTreeMap<String, Place>,
     /// The number of the cluster's network.
     number: u16,
-    /// The cluster file: who is in it has a place that `dfs down` takes away.
+    /// The cluster file. `dfs down` removes the namespaces of the nodes that it lists.
     config: PathBuf,
     launcher: Arc<Launcher>,
 }
@@ -31,10 +31,10 @@ struct Place {
     addr: String,
 }
 
-/// The last byte of namenodes' addresses begins here, as `dfs up --netns` gives them out.
+/// The first value that `dfs up --netns` assigns to the last byte of a namenode's address.
 const NAMENODES: usize = 10;
 
-/// A set of senders that are not heard, a counter of fragments, and a share of packets that are lost.
+/// The firewall table: a set of blocked senders, a counter of fragments, and a rate of packet loss.
 const TABLE: &str = "add table inet torture; \
      add set inet torture unheard { type ipv4_addr; }; \
      add chain inet torture arriving { type filter hook input priority 0; policy accept; }; \
@@ -44,7 +44,7 @@ const TABLE: &str = "add table inet torture; \
      add chain inet torture losing { type filter hook input priority 1; policy accept; }";
 
 impl Network {
-    /// Of a running cluster.
+    /// The network of a running cluster.
     pub fn of(cluster: &Cluster) -> Result<Network> {
         let (number, names) = (number_of(cluster)?, everybody(cluster));
         let mut network =
@@ -53,7 +53,7 @@ impl Network {
         Ok(network)
     }
 
-    /// From here on links of this one can be cut too.
+    /// Registers a node or mount, so that its links can be cut.
     fn know(&mut self, name: String) -> Result<()> {
         let namespace = self.namespace(&name);
         let place = Place { addr: address(&namespace)?, namespace };
@@ -66,8 +66,8 @@ impl Network {
         format!("dfs{:04x}-{name}", self.number)
     }
 
-    /// Wires a namenode that is about to be made, as `dfs up` has wired those of the beginning; returns its address.
-    /// Nobody else does: `dfs namenode add` knows machines that are there, and this machine's own address.
+    /// Connects a new namenode to the network, as `dfs up` does for the initial ones, and returns its address. `dfs
+    /// namenode add` does not do this: it knows only existing machines and this machine's own address.
     pub fn wire_namenode(&mut self, name: &str) -> Result<String> {
         let known = self.places.values().next().context("a network has places")?;
         let (subnet, _) = known.addr.rsplit_once('.').context("an address has dots")?;
@@ -85,7 +85,7 @@ impl Network {
         Ok(addr)
     }
 
-    /// Takes away the wires of one that has ended for good: `dfs down` does not know that it ever was.
+    /// Disconnects a namenode that has been removed permanently, because `dfs down` no longer knows about it.
     pub fn unwire(&mut self, name: &str) -> Result<()> {
         let place = self.places.remove(name).with_context(|| format!("there is no {name}"))?;
         self.ip(&format!("netns delete {}", place.namespace))
@@ -96,25 +96,25 @@ impl Network {
         self.launcher.run(&words)
     }
 
-    /// Everybody who has a place in it.
+    /// The names of all nodes and mounts in the network.
     pub fn names(&self) -> Vec<String> {
         self.places.keys().cloned().collect()
     }
 
-    /// A command that runs beside a node: for the network, on its machine.
+    /// A command that runs in a node's network namespace.
     pub fn beside(&self, node: &str, program: &Path) -> Result<Command> {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/run/netns/{}", self.place(node)?.namespace)).arg(program).stdin(Stdio::null());
         Ok(command)
     }
 
-    /// Bytes that have arrived at a node's machine from others.
+    /// The number of bytes that a node's machine has received from other machines.
     pub fn received_bytes(&self, node: &str) -> Result<u64> {
         let shown = shown(&self.place(node)?.namespace, &["-statistics", "link"])?;
         shown[0]["stats64"]["rx"]["bytes"].as_u64().with_context(|| format!("{node} has no statistics: {shown}"))
     }
 
-    /// What `from` sends no longer arrives at `to`, for each of these links. Undone, all of them work again.
+    /// Drops all packets from `from` to `to`, for each of these links. Undoing the fault restores all of them.
     pub fn cut(&self, links: &[(String, String)]) -> Result<Fault<'_>> {
         let what: Vec<String> = links.iter().map(|(from, to)| format!("{from}>{to}")).collect();
         let healed = links.to_vec();
@@ -130,24 +130,24 @@ impl Network {
         self.nft(self.place(to)?, &format!("{verb} element inet torture unheard {{ {addr} }}"))
     }
 
-    /// So many of a hundred packets that arrive at any of them are lost.
+    /// Drops `percent` of the packets that arrive at each machine.
     pub fn lose(&self, percent: u64) -> Result<Fault<'_>> {
         ensure!(percent <= 100, "{percent} of a hundred");
         let which = format!("meta l4proto {{ tcp, udp }} numgen random mod 100 < {percent}");
         self.drop_everywhere(&format!("{percent} % of packets lost"), &which)
     }
 
-    /// Nothing of TCP arrives anywhere, as behind a firewall that knows of QUIC only.
+    /// Drops all TCP packets, like a firewall that allows only QUIC.
     pub fn drop_tcp(&self) -> Result<Fault<'_>> {
         self.drop_everywhere("no TCP", "meta l4proto tcp")
     }
 
-    /// No datagram of more than so many bytes arrives anywhere, as through a tunnel of which no route knows.
+    /// Drops all datagrams larger than `bytes`, like a tunnel whose MTU the routes do not know.
     pub fn narrow(&self, bytes: u32) -> Result<Fault<'_>> {
         self.drop_everywhere(&format!("datagrams of {bytes} bytes at most"), &format!("udp length > {bytes}"))
     }
 
-    /// The link to a node's machine carries so many megabits a second, behind a queue of 256 KiB.
+    /// Limits the link to a node's machine to `megabits` per second, with a queue of 256 KiB.
     pub fn throttle(&self, node: &str, megabits: u32) -> Result<Fault<'_>> {
         let (outer, rate) = (format!("d{:04x}-{node}", self.number), format!("{megabits}mbit"));
         self.launcher.run(&[
@@ -167,16 +167,16 @@ impl Network {
         Ok(fault)
     }
 
-    /// From here on datagrams that were sent together travel one by one, as on a wire. Virtual devices keep them together, and
-    /// they would be lost together.
+    /// Makes the datagrams of a GSO batch travel separately, as on a physical link. Virtual devices keep a batch
+    /// together, so its datagrams would all be lost together.
     pub fn part_trains(&self) -> Result<()> {
         self.places
             .values()
             .try_for_each(|place| self.ip(&format!("-n {} link set eth0 gso_max_segs 1", place.namespace)))
     }
 
-    /// Bytes that have arrived at a node's machine as fragments of long packets (PROTOCOL.md, section 1.1), also if they were
-    /// dropped there.
+    /// The number of bytes that have arrived at a node's machine as fragments of long packets (PROTOCOL.md, section
+    /// 1.1), including those that were dropped there.
     pub fn fragment_bytes(&self, node: &str) -> Result<u64> {
         let mut nft = self.beside(node, Path::new("/usr/sbin/nft"))?;
         let output = nft.args(["--json", "list counter inet torture fragments"]).output()?;
@@ -184,8 +184,8 @@ impl Network {
         shown["nftables"][1]["counter"]["bytes"].as_u64().with_context(|| format!("{node} has no counter: {shown}"))
     }
 
-    /// Segments of TCP and datagrams of UDP that a node's machine has sent. Those that were sent together count once
-    /// each in UDP, and not in TCP.
+    /// The numbers of TCP segments and UDP datagrams that a node's machine has sent. A batch that was sent together
+    /// counts as one datagram in UDP, whereas TCP counts each of its segments.
     pub fn sent_packets(&self, node: &str) -> Result<(u64, u64)> {
         let output = self.beside(node, Path::new("cat"))?.arg("/proc/net/snmp").output()?;
         let text = String::from_utf8(output.stdout)?;
@@ -208,8 +208,8 @@ impl Network {
     }
 }
 
-/// Lets packets of a running cluster have so many bytes. Everybody is started again: what a connection may send at once
-/// it finds out when it begins.
+/// Sets the MTU of a running cluster. This restarts every node and mount, because a connection determines its packet
+/// size when it starts.
 pub fn set_mtu(cluster: &Cluster, bytes: u32) -> Result<()> {
     let (number, names, launcher) = (number_of(cluster)?, everybody(cluster), cluster.launcher());
     for name in &names {
@@ -218,7 +218,7 @@ pub fn set_mtu(cluster: &Cluster, bytes: u32) -> Result<()> {
         launcher.run(&["ip", "link", "set", &outer, "mtu", &mtu])?;
         launcher.run(&["ip", "-n", &namespace, "link", "set", "eth0", "mtu", &mtu])?;
     }
-    // Mounts come last, and have to end first.
+    // Mounts are last in the list, and must stop first.
     names.iter().rev().try_for_each(|name| cluster.stop(name))?;
     cluster.start_all()
 }
@@ -241,7 +241,7 @@ impl Drop for Network {
     fn drop(&mut self) {
         let Ok(text) = std::fs::read_to_string(&self.config) else { return };
         let named = names_in(&text, "namenodes");
-        // A namenode that did not come to join, or one that has gone and was not unwired any more.
+        // Clean up namenodes that never joined, or that were removed and not disconnected.
         let left: Vec<String> =
             self.places.keys().filter(|name| name.starts_with("nn") && !named.contains(name)).cloned().collect();
         for name in left {
@@ -261,7 +261,7 @@ fn address(namespace: &str) -> Result<String> {
     }
 }
 
-/// What `ip` has to say of that device.
+/// The output of `ip` for a namespace's only device.
 fn shown(namespace: &str, what: &[&str]) -> Result<Value> {
     let mut command = Command::new("/usr/sbin/ip");
     command.args(["-n", namespace, "-json"]).args(what).args(["show", "dev", "eth0"]).stdin(Stdio::null());

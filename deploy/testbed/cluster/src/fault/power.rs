@@ -1,8 +1,8 @@
-//! Power cuts: what was not synced is gone.
+//! Power cuts, which lose everything that was not synced.
 //!
-//! A node's folder is an XFS of its own in an image (`dfs up --fs xfs:SIZE`). Shut down without a flush of its
-//! log, the file system keeps what was made durable and forgets everything else, which is what the power of a
-//! machine does. Then the process is killed, so that nothing of its memory helps either.
+//! Each node's folder is a separate XFS file system in an image (`dfs up --fs xfs:SIZE`). A shutdown without a log
+//! flush keeps the durable data and discards the rest, as a power cut does. The process is then killed, so that its
+//! memory is lost too.
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
@@ -19,27 +19,27 @@ use rustix::process::Signal;
 use super::{Fault, poll_until};
 use crate::local::Cluster;
 
-/// For a killed process to let go of its files; and for clients, which are on the same machine here and keep chunk
-/// files open for up to a minute and a half after they have read them.
+/// How long to wait for a killed process to release its files. Clients run on the same machine here, and keep chunk
+/// files open for up to 90 seconds after reading them.
 const UNMOUNT_DEADLINE: Duration = Duration::from_secs(120);
 
-/// Cuts the power of these nodes at the same time. Undone, they are mounted and started again.
+/// Cuts the power of these nodes at the same time. Undoing the fault mounts their disks and restarts them.
 pub fn cut<'a>(cluster: &'a Cluster, nodes: &[String]) -> Result<Fault<'a>> {
     let cut = nodes.to_vec();
     let fault = Fault::new(format!("power cut of {}", nodes.join(" ")), move || {
-        // All at once, as the power comes back. One after the other, a start that waits for mounts without a quorum
-        // would keep from starting those that make one.
+        // Restore all nodes concurrently, as when the power returns. In sequence, a start that waits for mounts without
+        // a quorum would block the nodes that are needed for the quorum.
         std::thread::scope(|scope| {
             let starts: Vec<_> = cut.iter().map(|node| scope.spawn(|| restore(cluster, node))).collect();
             starts.into_iter().try_for_each(|start| start.join().map_err(|_| anyhow!("a start panicked"))?)
         })
     });
-    // All at once: a node that is still powered must not be able to acknowledge for longer than a moment what
-    // another has lost. So all are opened before the first is shut down.
+    // Open all disks before shutting down the first. A node that still has power must not have more than a moment in
+    // which to acknowledge data that another node has lost.
     let disks: Vec<Disk> = nodes.iter().map(|node| Disk::open(&folder(cluster, node))).collect::<Result<_>>()?;
     disks.into_iter().try_for_each(Disk::shut_down)?;
     for node in nodes {
-        // It may have stopped itself: its disk failed.
+        // The node may have exited already, because its disk failed.
         let _ = cluster.signal(node, Signal::KILL);
     }
     for node in nodes {
@@ -56,7 +56,7 @@ pub fn mount(cluster: &Cluster, node: &str) -> Result<()> {
     cluster.launcher().run(&["mount", "-o", "loop,nosuid,nodev", &format!("{folder}.img"), folder])
 }
 
-/// Mounts what is not mounted and starts what does not run.
+/// Mounts the node's disk and starts the node, where necessary.
 fn restore(cluster: &Cluster, node: &str) -> Result<()> {
     cluster.start(node)
 }
@@ -76,16 +76,16 @@ const GOING_DOWN: Opcode = opcode::read::<u32>(b'X', 125);
 /// `XFS_SUPER_MAGIC`.
 const XFS_MAGIC: rustix::fs::FsWord = 0x5846_5342;
 
-/// `XFS_FSOP_GOING_FLAGS_NOLOGFLUSH`: neither data nor log is flushed first. The other flags flush, and nothing would
-/// be lost that a power cut takes.
+/// `XFS_FSOP_GOING_FLAGS_NOLOGFLUSH`: flush neither the data nor the log first. The other flags flush, so they would
+/// not lose what a power cut loses.
 const NO_LOG_FLUSH: u32 = 2;
 
 impl Disk {
-    /// The one that is mounted on this folder.
+    /// Opens the file system that is mounted on this folder.
     ///
     /// # Errors
-    /// Also when the folder lies on the disk of the folder around it: ext4 knows the same request, and would take the
-    /// whole machine's files away.
+    /// Also fails if the folder is on the same file system as its parent. ext4 supports the same request, and would
+    /// shut down the whole machine's file system.
     pub(super) fn open(folder: &Path) -> Result<Disk> {
         let open = || {
             let mounted = File::open(folder)?;
@@ -97,10 +97,10 @@ impl Disk {
         open().with_context(|| folder.display().to_string())
     }
 
-    /// Every access to it fails with EIO from now on.
+    /// Makes every later access fail with EIO.
     ///
-    /// The kernel is asked here and not by `xfs_io -c shutdown`, which first looks at everything that is mounted, and
-    /// waits for mounts of the cluster whose power is being cut.
+    /// This calls the kernel directly. `xfs_io -c shutdown` first examines every mount, and would block on the mounts
+    /// of the cluster whose power is being cut.
     #[expect(unsafe_code, reason = "nobody wraps this request")]
     pub(super) fn shut_down(self) -> Result<()> {
         // SAFETY: the kernel reads the flags through the pointer, which is what a setter passes, and writes no memory.
@@ -108,7 +108,7 @@ impl Disk {
     }
 }
 
-/// By the kernel's call: `umount` looks at what else is mounted as well.
+/// Uses the system call, because the `umount` program also examines other mounts.
 pub(super) fn unmount(folder: &Path) -> Result<()> {
     let done =
         poll_until(UNMOUNT_DEADLINE, "unmount", || match rustix::mount::unmount(folder, UnmountFlags::empty()) {

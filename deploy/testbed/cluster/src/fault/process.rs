@@ -1,4 +1,4 @@
-//! Processes that die, and processes that stand still.
+//! Kills and suspends processes.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::worker::state_and_parent;
 
 const SUSPEND_DEADLINE: Duration = Duration::from_secs(60);
 
-/// SIGKILL to all of them, with nothing in between. Undone, they are started again.
+/// Sends SIGKILL to all these nodes without a pause in between. Undoing the fault restarts them.
 pub fn kill<'a>(cluster: &'a Cluster, nodes: &[String]) -> Result<Fault<'a>> {
     let killed = nodes.to_vec();
     let fault = Fault::new(format!("kill -9 {}", nodes.join(" ")), move || {
@@ -21,7 +21,7 @@ pub fn kill<'a>(cluster: &'a Cluster, nodes: &[String]) -> Result<Fault<'a>> {
     Ok(fault)
 }
 
-/// SIGSTOP: it does nothing and says nothing, and knows nothing of it afterwards. Undone by SIGCONT.
+/// Suspends a process with SIGSTOP, which the process cannot detect. Undoing the fault sends SIGCONT.
 pub fn pause<'a>(cluster: &'a Cluster, node: &str) -> Result<Fault<'a>> {
     let node = node.to_owned();
     cluster.signal(&node, Signal::STOP)?;

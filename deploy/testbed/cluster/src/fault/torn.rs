@@ -180,7 +180,7 @@ fn header_and_index(file: &File) -> Result<Vec<u8>> {
     Ok(head)
 }
 
-/// By the header slot with the higher generation.
+/// Uses the header slot with the higher generation.
 fn is_open(head: &[u8]) -> bool {
     let slots = head.chunks(SLOT_BYTES).take(2).filter(|slot| slot.starts_with(b"dfschunk"));
     slots.max_by_key(|slot| number(&slot[16..24])).is_some_and(|slot| slot[10] == STATE_OPEN)

@@ -1,83 +1,84 @@
-//! What a writer was told, and what may therefore be found. No file is touched here.
+//! A model of a writer's acknowledged steps, and of the states that they allow. This module does no I/O.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// What a name leads to.
+/// The state of a name.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum State {
     Absent,
     Folder,
     File(Vec<u8>),
-    /// Only ever found, never expected: it cannot be told what is there.
+    /// The name could not be read. This state is only observed, never expected.
     Unreadable(String),
-    /// Only ever found: as many bytes as were asked for could be read, and what follows them could not.
+    /// The required bytes could be read, but the rest could not. This state is only observed, never expected.
     Torn(Vec<u8>),
 }
 
 /// One step of a writer, which either happens or does not.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// An empty file where nothing was.
+    /// Creates an empty file under an unused name.
     Create(PathBuf),
-    /// Bytes written to the end of a file and synced. Cut off, any front part of them may be there.
+    /// Appends bytes to a file and syncs them. If the step is interrupted, any prefix of them may be stored.
     Append(PathBuf, Vec<u8>),
-    /// A file gets another name, on which nothing or another file may be.
+    /// Renames a file, possibly over another file.
     Rename(PathBuf, PathBuf),
     Remove(PathBuf),
     MakeFolder(PathBuf),
     RemoveFolder(PathBuf),
 }
 
-/// When the file system promises that a change of names is not lost.
+/// When the file system guarantees that a change to the namespace is durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Names {
     /// As soon as the call returns.
     Committed,
-    /// With the next sync. Until then a mount that dies may take the last changes with it, in the order in which they
-    /// were made.
+    /// At the next sync. Until then, a mount that dies may lose its most recent changes, but it preserves their order.
     WrittenBehind,
 }
 
-/// The names that one writer has ever used, all relative to where it works.
+/// All names that one writer has used, relative to its folder.
 #[derive(Clone, Debug)]
 pub struct Book {
     names: Names,
-    /// What was acknowledged, and nothing since.
+    /// The acknowledged state of each name that no later step has put in doubt.
     certain: BTreeMap<PathBuf, State>,
-    /// Steps that were begun and not acknowledged: each may have happened or not. Their names are used in no
-    /// later step.
+    /// Steps that started and were not acknowledged. Each may or may not have happened, and no later step uses its
+    /// names.
     unsure: Vec<Unsure>,
     under_way: Option<Step>,
-    /// Acknowledged and not promised yet, in order: what the names of each step led to before it.
+    /// The steps that were acknowledged but are not yet guaranteed to be durable, in order. Each has the previous
+    /// states of its names.
     not_promised: Vec<Vec<(PathBuf, State)>>,
 }
 
-/// A step whose outcome nobody knows, with what its names led to before.
+/// A step with an unknown outcome, and the previous states of its names.
 #[derive(Clone, Debug)]
 struct Unsure {
     step: Step,
     before: Vec<(PathBuf, State)>,
-    /// How many steps were acknowledged before it and not promised: if one of them is lost, so is this.
+    /// The number of earlier steps that were acknowledged but not yet durable. If one of them is lost, this step is
+    /// lost too.
     after: usize,
 }
 
 /// Something that contradicts what was acknowledged.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Finding {
-    /// It is not there, or a part of it is not.
+    /// An entry or a part of its data is missing.
     Lost(String),
-    /// Other bytes are there than were written.
+    /// The bytes differ from those that were written.
     Wrong(String),
-    /// It was removed and is there, or nobody ever made it.
+    /// An entry exists although it was removed or never created.
     Back(String),
 }
 
-/// What a book says about what is there.
+/// The result of comparing the model with the file system.
 #[derive(Debug)]
 pub struct Checked {
     pub findings: Vec<Finding>,
-    /// Steps that were acknowledged, not promised, and are gone.
+    /// The number of lost steps that were acknowledged but not guaranteed to be durable.
     pub lost: usize,
 }
 
@@ -87,14 +88,14 @@ impl Book {
         Book { names, certain, unsure, under_way: None, not_promised }
     }
 
-    /// To be called before the step is tried.
+    /// Call this before attempting the step.
     pub fn begin(&mut self, step: Step) {
         assert!(self.under_way.is_none(), "one step after the other");
         debug_assert!(step.names().iter().all(|name| !self.is_unsure(name)), "{step:?} uses a doubtful name");
         self.under_way = Some(step);
     }
 
-    /// The step under way was acknowledged.
+    /// Records that the current step was acknowledged.
     pub fn acknowledge(&mut self) {
         let step = self.under_way.take().expect("a step is under way");
         let after = step.after(|name| self.state(name));
@@ -105,13 +106,13 @@ impl Book {
         }
     }
 
-    /// Everything acknowledged so far is promised.
+    /// Records that all acknowledged steps are now durable.
     pub fn synced(&mut self) {
         self.not_promised.clear();
         self.unsure.iter_mut().for_each(|unsure| unsure.after = 0);
     }
 
-    /// As if the last step that was acknowledged and not promised had not happened. `false` if there is none.
+    /// Reverts the last acknowledged step that is not yet durable. Returns `false` if there is none.
     fn take_back(&mut self) -> bool {
         let Some(before) = self.not_promised.pop() else { return false };
         let left = self.not_promised.len();
@@ -121,7 +122,7 @@ impl Book {
         true
     }
 
-    /// The step under way was cut off, or ended with an error: it may have happened.
+    /// Records that the current step was interrupted or failed, so it may or may not have happened.
     pub fn doubt(&mut self) {
         let Some(step) = self.under_way.take() else { return };
         let before = step.names().into_iter().map(|name| (name.to_owned(), self.state(name))).collect();
@@ -131,7 +132,7 @@ impl Book {
         self.unsure.push(Unsure { step, before, after: self.not_promised.len() });
     }
 
-    /// What the name is known to lead to.
+    /// The known state of a name.
     pub fn state(&self, name: &Path) -> State {
         self.certain.get(name).cloned().unwrap_or(State::Absent)
     }
@@ -140,7 +141,7 @@ impl Book {
         self.unsure.iter().any(|unsure| unsure.step.names().contains(&name))
     }
 
-    /// Whether something in this folder may be there or not.
+    /// Whether the existence of any entry in this folder is in doubt.
     pub fn doubts_below(&self, folder: &Path) -> bool {
         self.unsure.iter().flat_map(|unsure| unsure.step.names()).any(|name| name.parent() == Some(folder))
     }
@@ -149,20 +150,21 @@ impl Book {
         self.certain.contains_key(name) || self.is_unsure(name)
     }
 
-    /// Every name that is in it.
+    /// Every name in the model.
     pub fn names(&self) -> impl Iterator<Item = &Path> {
         let unsure = self.unsure.iter().flat_map(|unsure| unsure.step.names());
         self.certain.keys().map(PathBuf::as_path).chain(unsure)
     }
 
-    /// Acknowledged names that lead to something.
+    /// The names that exist according to the acknowledged steps.
     pub fn present(&self) -> impl Iterator<Item = (&Path, &State)> {
         let there = self.certain.iter().filter(|(_, state)| **state != State::Absent);
         there.map(|(name, state)| (name.as_path(), state))
     }
 
-    /// Compares with what is `found` under each name, where so many bytes must be readable: with all that was
-    /// acknowledged, and if that does not fit, with as much of it as was promised or more.
+    /// Compares the model with the state that `found` returns for each name, given the number of bytes that must be
+    /// readable. It first tries all acknowledged steps. If they do not match, it tries shorter histories that still
+    /// include every durable step.
     pub fn check(&self, mut found: impl FnMut(&Path, usize) -> State) -> Checked {
         let mut seen: BTreeMap<(PathBuf, usize), State> = BTreeMap::new();
         let mut found = |name: &Path, least: usize| {
@@ -201,7 +203,7 @@ impl Step {
         }
     }
 
-    /// What its names lead to when it has happened.
+    /// The states of the step's names after it has happened.
     fn after(&self, before: impl Fn(&Path) -> State) -> Vec<(PathBuf, State)> {
         match self {
             Step::Create(name) => vec![(name.clone(), State::File(Vec::new()))],
@@ -218,7 +220,7 @@ impl Step {
 }
 
 impl Unsure {
-    /// Fits what is found, if it fits either the state before or the state after as a whole.
+    /// Accepts the observed state if all of it matches either the state before the step or the state after it.
     fn check(&self, found: &mut impl FnMut(&Path, usize) -> State) -> Option<Finding> {
         let known = |name: &Path| {
             let of_name = self.before.iter().find(|(known, _)| known == name);
@@ -227,7 +229,8 @@ impl Unsure {
         let after = self.step.after(known);
         if let Step::Append(name, _) = &self.step {
             let (State::File(before), State::File(after)) = (known(name), &after[0].1) else { return None };
-            // An end that nobody was promised may be lost: then it is an error, and what was synced is there.
+            // An end of the file that was not synced may be lost. Reading it then fails, but the synced part must be
+            // readable.
             return match found(name, before.len()) {
                 State::Torn(front) => between(name, &before, after, &State::File(front)),
                 found => between(name, &before, after, &found),
@@ -270,7 +273,7 @@ fn compare(name: &Path, expected: &State, found: &State) -> Option<Finding> {
     }
 }
 
-/// `found` must begin with `least` and be a front part of `most`.
+/// `found` must begin with `least` and be a prefix of `most`.
 fn between(name: &Path, least: &[u8], most: &[u8], found: &State) -> Option<Finding> {
     let State::File(bytes) = found else {
         return Some(Finding::Lost(format!("{} had {} bytes and is {}", name.display(), least.len(), describe(found))));
@@ -364,7 +367,7 @@ mod tests {
             let checked = checked(&book, there);
             assert_eq!((&checked.findings[..], checked.lost), (&[][..], lost));
         }
-        // Promised, out of order, and other bytes.
+        // The cases are a lost durable step, a loss out of order, and wrong bytes.
         for wrong in
             [&[][..], &[("a", file(b"abc")), ("d", State::Folder)], &[("b", file(b"ab")), ("d", State::Folder)]]
         {

@@ -1,11 +1,11 @@
-//! Whether what clients saw of a register can be explained by one order of events. Pure.
+//! Checks whether the history of a register is linearizable. This module does no I/O.
 //!
-//! A register holds one value. Every value is written at most once, which makes the question easy (Gibbons and
-//! Korach, "Testing shared memories", 1997): the write of a value and all reads that returned it must have happened
-//! without another write in between. Each value therefore has a *zone*, between the earliest end and the latest
-//! begin of its operations. If the end comes first, the register must have held the value for the whole of that
-//! time: a forward zone. Otherwise all of the value's operations overlap at some moment and can be placed there: a
-//! backward zone. The history is linearizable if and only if
+//! A register holds one value. Every value is written at most once, which makes the check easy (Gibbons and Korach,
+//! "Testing shared memories", 1997): the write of a value and all reads that returned it must have happened without
+//! another write in between. Each value therefore has a *zone*, between the earliest end and the latest start of its
+//! operations. If the end comes first, the register must have held the value for that whole time, and the zone is a
+//! forward zone. Otherwise all of the value's operations overlap at some moment and can be placed there, and the zone
+//! is a backward zone. The history is linearizable if and only if:
 //!
 //! * each read returns a value whose write had begun before the read ended;
 //! * no two forward zones overlap;
@@ -32,7 +32,7 @@ pub struct Operation {
     pub end: Option<Nanos>,
 }
 
-/// What every register holds in the beginning.
+/// The initial value of every register.
 pub const INITIAL: u64 = 0;
 
 #[derive(Clone, Copy, Debug)]
@@ -56,7 +56,7 @@ impl Zone {
     }
 }
 
-/// Says why the history of one register cannot be put in order.
+/// Checks the history of one register. The error explains why it is not linearizable.
 pub fn check(history: &[Operation]) -> Result<(), String> {
     let zones = zones(history)?;
     let (mut forward, backward): (Vec<Zone>, Vec<Zone>) = zones.into_iter().partition(Zone::is_forward);
@@ -75,7 +75,7 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
     }
     for zone in &backward {
         let after = forward.partition_point(|other| other.low() < zone.low());
-        // Forward zones do not overlap, so only the last one that began before can reach so far.
+        // Forward zones do not overlap, so only the last one that starts earlier can contain this zone.
         if let Some(around) = after.checked_sub(1).map(|index| &forward[index])
             && zone.high() < around.high()
         {
@@ -94,7 +94,7 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
 }
 
 fn zones(history: &[Operation]) -> Result<Vec<Zone>, String> {
-    // The first value was there before everything.
+    // The initial value counts as written before all operations.
     let mut writes = BTreeMap::from([(INITIAL, (0, Some(0)))]);
     for operation in history {
         if let Action::Write(value) = operation.action
@@ -105,7 +105,7 @@ fn zones(history: &[Operation]) -> Result<Vec<Zone>, String> {
     }
     let mut zones: BTreeMap<u64, Zone> = BTreeMap::new();
     for (value, (begin, end)) in &writes {
-        // Nobody saw a write that was not acknowledged: it need not have happened.
+        // An unacknowledged write that no read has seen need not have happened.
         if let Some(end) = end {
             zones.insert(*value, Zone { value: *value, earliest_end: *end, latest_begin: *begin });
         }
@@ -150,7 +150,7 @@ mod tests {
     fn a_read_of_an_older_value_after_the_new_one_was_acknowledged_is_refused() {
         let stale = [write(1, 1, 2), write(2, 3, 4), read(1, 5, 6)];
         check(&stale).unwrap_err();
-        // The value of the beginning counts as well.
+        // The initial value counts too.
         check(&[write(1, 1, 2), read(0, 3, 4)]).unwrap_err();
     }
 
@@ -182,7 +182,7 @@ mod tests {
         check(&[write(7, 1, 2), write(7, 3, 4)]).unwrap_err();
     }
 
-    /// Histories made by a register, where each operation takes effect at some moment of its time.
+    /// Generates the history of a correct register, in which each operation takes effect at some point in its interval.
     fn honest(dice: &mut Dice) -> Vec<Operation> {
         let mut moments: Vec<(Nanos, Nanos, Nanos)> = (0..12)
             .map(|_| {
@@ -206,7 +206,7 @@ mod tests {
             .collect()
     }
 
-    /// Tries every order: slow, and hard to get wrong.
+    /// Tries every order. It is slow, but simple enough to serve as the reference.
     fn can_be_ordered(left: &[Operation], held: u64) -> bool {
         let earliest_end = left.iter().map(|operation| operation.end.unwrap_or(Nanos::MAX)).min();
         let Some(earliest_end) = earliest_end else { return true };
@@ -218,7 +218,7 @@ mod tests {
             };
             let mut rest = left.to_vec();
             rest.remove(index);
-            // Nothing that has ended before it began may come later.
+            // No operation that ended before this one began may be ordered after it.
             next.begin <= earliest_end && can_be_ordered(&rest, next_held)
         })
     }
@@ -231,7 +231,7 @@ mod tests {
             let mut history = honest(&mut dice);
             check(&history).unwrap_or_else(|why| panic!("{why}: {history:?}"));
             history.truncate(7);
-            // One read returns something else.
+            // Change the result of one read.
             let values: Vec<u64> = (0..=7).collect();
             let read = history.iter_mut().find(|operation| matches!(operation.action, Action::Read(_)));
             if let Some(read) = read {

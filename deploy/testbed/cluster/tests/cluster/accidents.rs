@@ -23,7 +23,7 @@ use crate::mounting::{expect_errno, is_root, wait_until};
 use crate::promises::promised;
 use programs::Programs;
 
-/// That of `SHORT_LEASE`.
+/// The lease that `SHORT_LEASE` configures.
 const LEASE: Duration = Duration::from_secs(6);
 
 const TABLE: &[Case] = cases![
@@ -175,7 +175,7 @@ fn a_frozen_mount_keeps_the_stores_in_a_locked_mapping() {
     assert_eq!((bytes.first(), bytes.last()), (Some(&1), Some(&2)));
 }
 
-/// As when a switch reboots: only the namenode and the datanode with the same number hear each other.
+/// Simulates a switch that reboots: only the namenode and the datanode with the same number can reach each other.
 fn the_leader_is_cut_off_with_its_datanode(bed: &Bed) {
     let network = Network::of(&bed.cluster).unwrap();
     let mut links = between(&network.names(), &network.names());

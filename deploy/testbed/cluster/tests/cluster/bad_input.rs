@@ -1,4 +1,4 @@
-//! Bad input gets a clear error, the right exit code, and nothing is lost.
+//! Bad input causes a clear error and the right exit code, and loses no data.
 
 use std::fs;
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use crate::bed::{Bed, program};
 use crate::mounting::{Mount, must};
 
-/// Runs `dfs` and returns its exit code and what it said on stderr.
+/// Runs `dfs` and returns its exit code and its stderr.
 fn dfs(bed: &Bed, args: &[&str]) -> (i32, String) {
     let output = Command::new(program()).args(args).env("DFS_CLUSTER", bed.cluster.config()).output().unwrap();
     (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())
@@ -99,7 +99,7 @@ fn without_a_quorum_calls_end_with_an_error_and_the_mount_can_be_taken_down() {
         let mut command = Command::new(program());
         command.arg("umount").args(flags).arg(dir).stderr(Stdio::piped()).spawn().unwrap()
     };
-    // Nobody can say whether everything is stored. On the hard mount the question itself is never answered.
+    // Neither mount can confirm that everything is stored. The hard mount never answers the request at all.
     let mounts = [bed.mount(), hard.0.clone()];
     for refused in mounts.each_ref().map(|dir| umount(&[], dir)) {
         let refused = refused.wait_with_output().unwrap();

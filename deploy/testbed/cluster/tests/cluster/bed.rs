@@ -1,4 +1,4 @@
-//! What the cluster tests share: a cluster with one mount in a folder of its own.
+//! The setup that the cluster tests share: a cluster with one mount, in its own folder.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use dfs_cluster::{Cluster, Layout};
 use tempfile::TempDir;
 
-/// Far more than anything here should take on a crowded machine; passing it means "never".
+/// Far longer than any step should take on a busy machine. A wait that exceeds it is treated as a hang.
 pub const DEADLINE: Duration = Duration::from_secs(180);
 
 /// An argument of `dfs up`, for a test that waits for a session to expire. The default lease is 15 s.
@@ -22,7 +22,7 @@ macro_rules! cases {
 pub(crate) use cases;
 
 pub struct Bed {
-    // Before the folder: the cluster must be down when the folder is removed.
+    // Declared before the folder, so that the cluster stops before the folder is removed.
     pub cluster: Cluster,
     pub dir: TempDir,
 }
@@ -36,7 +36,7 @@ impl Bed {
         Bed::start_like(Layout::default(), namenodes, datanodes, mounts, extra)
     }
 
-    /// With mounts that have no options, and so write names behind.
+    /// Uses mounts without options, which buffer namespace changes.
     pub fn start_with_default_mounts(namenodes: usize, datanodes: usize, mounts: usize, extra: &[&str]) -> Bed {
         Bed::start_like(Layout { mount_options: Vec::new(), ..Layout::default() }, namenodes, datanodes, mounts, extra)
     }
@@ -59,7 +59,7 @@ impl Bed {
         self.cluster.mount(0).to_owned()
     }
 
-    /// Runs every case on this cluster, also after one has failed, and names all that failed.
+    /// Runs every case on this cluster, even after one has failed, and lists all that failed.
     pub fn run_all(&self, cases: &[Case]) {
         let fails = |case: fn(&Bed)| std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| case(self))).is_err();
         let failed: Vec<_> = cases.iter().filter(|(_, case)| fails(*case)).map(|(name, _)| name).collect();

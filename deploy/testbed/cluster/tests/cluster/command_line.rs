@@ -1,4 +1,4 @@
-//! The file verbs, as a user types them, without a mount.
+//! The file commands as a user types them, without a mount.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -32,7 +32,7 @@ fn what_was_put_recursively_is_got_back_the_same() {
     bed.cluster.run(["get", "/copy", &text(&back)]).unwrap();
     let original = Tree::read(&source).unwrap();
     original.expect_same(&Tree::read(&back).unwrap()).unwrap();
-    // The mount shows the same.
+    // The mount shows the same tree.
     original.expect_same(&Tree::read(&bed.mount().join("copy")).unwrap()).unwrap();
 
     bed.cluster.run(["mv", "/copy", "/moved"]).unwrap();
@@ -101,7 +101,8 @@ fn get_copies_what_a_file_has_when_its_turn_comes() {
     fs::write(&file, "short").unwrap();
     let into = bed.dir.path().join("into");
     fs::create_dir(&into).unwrap();
-    // All operands are looked at first. More complaints than a pipe takes hold the command there, behind the file.
+    // The command examines all operands first. The missing ones fill the stderr pipe, which blocks it after it has
+    // examined the file.
     let absent = |number| format!("/{number:0>200}");
     let mut get = bed.cluster.dfs(["get", "/grows"]);
     get.args((0..1000).map(absent)).arg(&into).stderr(Stdio::piped());
@@ -115,7 +116,7 @@ fn get_copies_what_a_file_has_when_its_turn_comes() {
     assert_eq!(fs::read_to_string(into.join("grows")).unwrap(), "longer than before");
 }
 
-/// Begins to copy from a pipe, and returns when something of the copy is there.
+/// Starts a copy from a pipe, and returns when part of the copy exists.
 fn begin_put(bed: &Bed, mut put: Command) -> Child {
     put.args(["put", "-", "/copy"]).env("DFS_CLUSTER", bed.cluster.config());
     let mut child = put.stdin(Stdio::piped()).spawn().unwrap();
@@ -141,7 +142,7 @@ fn a_copy_that_is_told_to_stop_leaves_nothing_and_nohup_keeps_it_going() {
         let mut heeding = Command::new("env");
         heeding.arg("--default-signal=HUP").arg(program());
         let mut child = begin_put(&bed, heeding);
-        // `wait` would close it, and then there is nothing left to stop.
+        // `wait` would close stdin, and the copy would then finish before the signal could stop it.
         let _stdin = child.stdin.take();
         send(&child, signal);
         assert_eq!(child.wait().unwrap().code(), Some(130), "{signal:?}");

@@ -17,7 +17,7 @@ fn parse(command: &mut Command) -> Value {
     serde_json::from_slice(&output.stdout).unwrap_or(Value::Null)
 }
 
-/// Repeats a command until its JSON is as wanted.
+/// Repeats a command until `is_wanted` accepts its JSON.
 fn until<const N: usize>(cluster: &Cluster, args: [&str; N], is_wanted: impl Fn(&Value) -> bool) -> Value {
     repeat(cluster.dfs(args).arg("--json"), is_wanted)
 }

@@ -15,7 +15,7 @@ use crate::bed::{Bed, DEADLINE};
 const FILE_BYTES: usize = 16 << 20;
 /// What `cut` leaves of a file.
 const KEPT: u64 = FILE_BYTES as u64 / 64;
-/// More than three disks of 400 MiB hold at three copies.
+/// More files than three disks of 400 MiB can hold with three replicas.
 const FILES_MAX: u64 = 64;
 
 fn bytes_of(number: u64) -> Vec<u8> {
@@ -30,7 +30,7 @@ fn store(path: &Path, number: u64) -> std::io::Result<()> {
     file.sync_all()
 }
 
-/// `store`, as soon as what was deleted or cut has given its room back.
+/// Retries `store` until the space of deleted or truncated data has been freed.
 fn store_when_there_is_room(path: &Path, number: u64) {
     let end = Instant::now() + DEADLINE;
     while let Err(error) = store(path, number) {
@@ -67,14 +67,14 @@ fn a_full_cluster_says_so_keeps_what_it_has_and_takes_writes_again_once_somethin
     assert!(stored > 4, "only {stored} files of 16 MiB on disks of 400 MiB");
     (0..stored).for_each(|number| expect_stored(&path(number), number));
 
-    // Names need no room on a datanode's disk, and deleting makes some.
+    // Namespace changes need no space on a datanode's disk, and deleting frees some.
     fs::create_dir(bed.mount().join("dir")).unwrap();
     fs::remove_file(path(stored)).unwrap();
     (0..stored / 2).for_each(|number| fs::remove_file(path(number)).unwrap());
     store_when_there_is_room(&bed.mount().join("again"), 1000);
     expect_stored(&bed.mount().join("again"), 1000);
     (stored / 2..stored).for_each(|number| expect_stored(&path(number), number));
-    // The first datanodes that had room again took the last file; the third copy follows.
+    // The last file went to the first datanodes that had space again. Repair adds the third replica.
     bed.expect_healthy();
 }
 
@@ -92,7 +92,7 @@ fn a_namenode_whose_disk_is_full_says_so_and_makes_nothing_new_until_it_has_room
     wait_for_health(&bed, "HEALTH_OK");
     let disk = bed.cluster.status().unwrap()["namenode_disks"][0].clone();
     assert_eq!(disk["full"], false, "{disk}");
-    // Nearly all: a namenode that is given no room at all cannot write its log, and ends.
+    // Leave a little space, because a namenode without any cannot write its log, and exits.
     let fill = Path::new(disk["path"].as_str().unwrap()).join("fill");
     let bytes = disk["free_bytes"].as_u64().unwrap() - (4 << 20);
     io::copy(&mut io::repeat(7).take(bytes), &mut File::create(&fill).unwrap()).unwrap();
@@ -169,7 +169,7 @@ fn a_namenode_whose_disk_fills_while_it_is_stopped_starts_with_the_room_that_it_
     let full = disk::fill(&bed.cluster, namenode).unwrap();
     bed.cluster.start(namenode).unwrap();
     wait_for_health(&bed, "HEALTH_ERR");
-    // What makes room is done.
+    // Operations that free space still succeed.
     fs::remove_dir(bed.mount().join("dir")).unwrap();
     full.undo().unwrap();
     wait_for_health(&bed, "HEALTH_OK");
@@ -179,7 +179,7 @@ fn a_namenode_whose_disk_fills_while_it_is_stopped_starts_with_the_room_that_it_
 fn room_of_dead_bytes_comes_back_although_something_in_each_chunk_lives() {
     let bed = Bed::start(1, 3, &["--fs", "xfs:400M"]);
     let path = |number: u64| bed.mount().join(format!("file{number}"));
-    // Twice what the disks hold, and a 64th of each file stays.
+    // Write twice as much as the disks hold, and keep a 64th of each file.
     let files = 48;
     for number in 0..files {
         store_when_there_is_room(&path(number), number);
@@ -192,7 +192,7 @@ fn room_of_dead_bytes_comes_back_although_something_in_each_chunk_lives() {
     bed.expect_healthy();
 }
 
-/// Takes all that a datanode's disk has for data, and leaves it what it leaves free. Returns how many bytes that were.
+/// Fills a datanode's disk up to the datanode's reserve. Returns the number of bytes written.
 fn fill(folder: &Path) -> u64 {
     let disk = rustix::fs::statvfs(folder).unwrap();
     let bytes = (disk.f_bavail * disk.f_frsize).saturating_sub(disk.f_blocks * disk.f_frsize / RESERVE_SHARE);
@@ -204,13 +204,13 @@ fn fill(folder: &Path) -> u64 {
 fn dead_bytes_give_their_room_back_on_disks_that_are_full_to_the_last_byte() {
     let bed = Bed::start(1, 3, &["--fs", "xfs:400M"]);
     let path = |number: u64| bed.mount().join(format!("file{number}"));
-    // Whole chunks, and all that their disks can take besides.
+    // Write whole chunks, and then fill the rest of their disks.
     let files = 12;
     (0..files).for_each(|number| store(&path(number), number).unwrap());
     let status = bed.cluster.status().unwrap();
     let folder = |node: &Value| PathBuf::from(node["volumes"][0]["path"].as_str().unwrap());
     let folders: Vec<PathBuf> = status["datanodes"].as_array().unwrap().iter().map(folder).collect();
-    // What the file system gave in advance to files that grow it takes back when they are finished.
+    // The file system preallocates space for growing files, and frees it when they are complete.
     let mut filled = Instant::now();
     while filled.elapsed() < Duration::from_secs(5) {
         if folders.iter().map(|folder| fill(folder)).sum::<u64>() > 0 {
@@ -249,7 +249,7 @@ fn a_datanode_that_joins_gets_its_share() {
     assert!(verdict.is_clean(), "{verdict:?}");
 }
 
-/// A mount that has written keeps a chunk in stock for what comes next.
+/// A mount that has written keeps a preallocated chunk for its next write.
 #[test]
 fn a_datanode_leaves_although_a_mount_is_idle() {
     let bed = Bed::start(1, 4, &[]);

@@ -1,4 +1,4 @@
-//! Nodes die; what was acknowledged stays.
+//! Acknowledged data survives the death of nodes.
 
 use std::fs;
 use std::io::Write;
@@ -8,7 +8,7 @@ use crate::bed::{Bed, DEADLINE};
 use dfs_cluster::fault::calls;
 use dfs_cluster::{Ledger, Tree, audit_replicas};
 
-/// A folder of a few files of very different sizes, one of them across chunks.
+/// A folder with a few files of very different sizes, one of which spans chunks.
 fn some_files(dir: &std::path::Path) -> Tree {
     fs::create_dir_all(dir).unwrap();
     for (name, len) in [("empty", 0usize), ("tiny", 1), ("small", 5000), ("frame", 65_536), ("large", 150 << 20)] {
@@ -31,7 +31,7 @@ fn a_killed_datanode_is_healed_and_its_return_leaves_no_superfluous_replica() {
     bed.cluster.kill(victim).unwrap();
     wait_for_state(&bed, victim, "dead");
     bed.cluster.wait_healthy(DEADLINE).unwrap();
-    // Not what the namenodes believe: what lies on the disks of the datanodes that run.
+    // Check the disks of the running datanodes, independently of the namenodes' records.
     let running: Vec<String> = bed.cluster.datanodes().into_iter().filter(|name| name != victim).collect();
     let audit = audit_replicas(&bed.cluster, &running).unwrap();
     assert!(audit.len() >= 3, "150 MiB take three chunks at least, found {}", audit.len());
@@ -55,7 +55,7 @@ fn a_killed_datanode_is_healed_and_its_return_leaves_no_superfluous_replica() {
     written.expect_same(&Tree::read(&bed.mount().join("files")).unwrap()).unwrap();
 }
 
-/// Leaders killed one after the other; the promise in CONSISTENCY.md was shown with 20.
+/// The variable that sets how many leaders are killed in turn. The guarantee in CONSISTENCY.md was tested with 20.
 const LEADER_KILLS: &str = "DFS_TEST_LEADER_KILLS";
 
 #[test]
@@ -64,7 +64,7 @@ fn killing_leader_after_leader_under_load_loses_nothing_and_shows_no_error() {
     let ledger = Ledger::start(&bed.mount(), 3, 1).unwrap();
     let kills = std::env::var(LEADER_KILLS).map_or(4, |kills| kills.parse().unwrap());
     for round in 0..kills {
-        // Under load, and with something acknowledged by each leader.
+        // Keep the cluster under load, and let each leader acknowledge some steps.
         ledger.go_on(100, DEADLINE).unwrap();
         let leader = bed.cluster.leader(DEADLINE).unwrap();
         bed.cluster.kill(&leader).unwrap();
@@ -131,11 +131,12 @@ fn a_namenode_that_was_away_longer_than_the_log_reaches_catches_up() {
     for n in 0..200 {
         fs::create_dir(bed.mount().join(format!("while-away-{n}"))).unwrap();
     }
-    // A snapshot and a purge: the log before this is gone from the others.
+    // After a Raft snapshot and a purge, the other namenodes no longer have the earlier log.
     bed.cluster.run(["namenode", "purge-log"]).unwrap();
     bed.cluster.start(&away).unwrap();
     bed.cluster.wait_caught_up(DEADLINE).unwrap();
-    // It must be able to serve and to lead with what it got: the other two are not both needed now.
+    // The namenode must be able to serve and lead with the state that it received, so one of the other two can now
+    // fail.
     bed.cluster.kill(&leader).unwrap();
     bed.cluster.leader(DEADLINE).unwrap();
     assert_eq!(fs::read_dir(bed.mount()).unwrap().count(), 200);

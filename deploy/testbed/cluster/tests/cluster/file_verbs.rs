@@ -1,4 +1,5 @@
-//! Globs, paths below a mount point, and the verbs that follow Linux tools, which are run on a mount for comparison.
+//! Globs, paths below a mount point, and the commands that imitate Linux tools. The tests run those tools on a mount
+//! for comparison.
 
 use crate::bed::Bed;
 use crate::manual::shell;

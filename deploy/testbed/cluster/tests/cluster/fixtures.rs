@@ -1,4 +1,4 @@
-//! What earlier states of the program have written, in the hands of the one of today.
+//! Opens the data that earlier versions wrote with the current program.
 
 use std::fs::{self, OpenOptions};
 use std::io::Write;
@@ -48,7 +48,7 @@ fn works(fixture: &Fixture) {
     }
     expect_fsck_clean(&cluster).unwrap();
 
-    // New files, in new folders and beside old ones; and old files go on.
+    // Create files in new and existing folders, and change existing files.
     let new = mounts[0].join("new");
     fs::create_dir(&new).unwrap();
     for number in 0..20usize {
@@ -67,7 +67,7 @@ fn works(fixture: &Fixture) {
     assert_ne!(next, leader, "a dead namenode leads");
     let found = Manifest::of(&mounts[1]).unwrap();
     changed.expect_in(&found).unwrap();
-    // Nor has anything come back.
+    // No removed entry may have reappeared either.
     found.expect_in(&changed).unwrap();
 
     cluster.start(&leader).unwrap();

@@ -1,4 +1,5 @@
-//! Bulk bytes between machines, over links that are good, narrow, lossy or slow. For fragments see PROTOCOL.md, section 1.1.
+//! Bulk data between machines, over links that are normal, lossy, slow or have a small MTU. For fragments see
+//! PROTOCOL.md, section 1.1.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -46,7 +47,7 @@ fn start() -> (Bed, Network) {
     (bed, network)
 }
 
-/// One mount writes a file and the other reads it. How many bytes came to that one in fragments.
+/// One mount writes a file and the other reads it. Returns the number of bytes that the reader received in fragments.
 fn write_and_read(bed: &Bed, network: &Network, name: &str) -> u64 {
     let mut bytes = vec![0; LEN as usize];
     blake3::Hasher::new().update(name.as_bytes()).finalize_xof().fill(&mut bytes);

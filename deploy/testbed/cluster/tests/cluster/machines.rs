@@ -1,5 +1,5 @@
-//! A cluster of several machines: folders are made in one place, brought to the machines, and started there by their
-//! units.
+//! A cluster of several machines. The test creates their folders in one place, distributes them, and starts the nodes
+//! from their systemd units.
 
 use std::collections::HashMap;
 use std::ffi::OsStr;
@@ -13,7 +13,8 @@ use tempfile::TempDir;
 
 use crate::bed::{DEADLINE, program};
 
-/// Loopback has an address for each, with all ports, and another set of them for each run of this test.
+/// Each machine has its own loopback address with all its ports, and each run of this test uses a different set of
+/// addresses.
 fn machine(number: u8) -> String {
     let [_, _, high, low] = std::process::id().to_be_bytes();
     format!("127.{}.{low}.{number}", 128 | high)
@@ -21,7 +22,7 @@ fn machine(number: u8) -> String {
 
 struct Machines {
     dir: TempDir,
-    /// By the names of their units.
+    /// The running nodes, by the names of their units.
     running: HashMap<String, Child>,
 }
 
@@ -30,7 +31,7 @@ impl Machines {
         self.dir.path().join("data")
     }
 
-    /// Nodes have names of their own in the whole cluster, so that machines may share the place of their folders.
+    /// Node names are unique in the cluster, so all machines can keep their folders in the same place.
     fn home(&self) -> PathBuf {
         self.dir.path().join("home")
     }
@@ -45,7 +46,7 @@ impl Machines {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// Gives a machine its folder and does what systemd does with the units in it.
+    /// Gives a machine its folder, and starts the units in it as systemd would.
     fn start(&mut self, machine: &str) -> usize {
         let folder = self.data().join(machine);
         let copied = Command::new("cp").arg("-r").arg(folder.join(".")).arg(self.home()).status().unwrap();
@@ -75,7 +76,7 @@ impl Machines {
         started
     }
 
-    /// As if its machine were lost.
+    /// Stops a node as if its machine had failed.
     fn stop(&mut self, node: &str) {
         let mut child = self.running.remove(&format!("dfs-{node}")).unwrap();
         child.kill().unwrap();
@@ -114,10 +115,10 @@ fn folders_that_are_brought_to_machines_make_a_cluster_that_grows_and_is_mounted
     machines.dfs(["put", source.to_str().unwrap(), "/copy"]);
 
     let fourth = machine(4);
-    // Where things go was said once.
+    // The command remembers the locations that were given earlier.
     machines.dfs(["cluster", "add", &fourth]);
     assert_eq!(machines.start(&fourth), 1, "a datanode");
-    // Formed already, so what it does is to wait for everybody.
+    // The cluster is already formed, so the command only waits for all nodes.
     assert!(machines.dfs(["cluster", "form"]).contains("3 namenodes and 4 datanodes"));
 
     machines.stop("nn3");

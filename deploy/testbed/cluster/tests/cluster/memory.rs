@@ -1,4 +1,4 @@
-//! What a mount's process takes of its machine.
+//! The resources that a mount's process uses.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -11,12 +11,12 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use crate::bed::Bed;
 use crate::promises::promised;
 
-/// What a mount may hold for one program, in MiB: the client's write-back buffer (256) and read-ahead (128), writes that wait for room
-/// in the buffer (256), the kernel's background requests (64 of 1 MiB) each with its reply, and what the process is
-/// without any of it, allocator and program text included (128).
+/// The memory that a mount may use for one program, in MiB: the client's write-back buffer (256) and read-ahead (128),
+/// writes that wait for space in the buffer (256), the kernel's background requests (64 of 1 MiB) with their replies,
+/// and the process's base usage, including the allocator and the program text (128).
 const LIMIT_MIB: u64 = 256 + 128 + 256 + 2 * 64 + 128;
 
-/// Far above the limit: whatever grows with the bytes that pass through shows.
+/// Far above the limit, so that the test detects any memory that grows with the amount of data.
 const FILE_MIB: u64 = 2048;
 
 #[test]
@@ -35,7 +35,7 @@ fn a_large_copy_does_not_grow_the_mount_past_its_limits() {
     drop(file);
     let after_write = peak_mib(&bed);
 
-    // Read from the datanodes and not from the kernel's pages.
+    // Make the reads go to the datanodes instead of the kernel's page cache.
     let _ = fs::write("/proc/sys/vm/drop_caches", "1");
     let mut read = blake3::Hasher::new();
     let mut file = File::open(&path).unwrap();
@@ -77,7 +77,7 @@ fn thousands_of_temporary_files_are_closed_without_a_connection_for_each() {
     assert!(growth < 32, "the mount has grown by {growth} MiB");
 }
 
-/// The most that the mount's process ever had in memory.
+/// The peak resident memory of the mount's process.
 fn peak_mib(bed: &Bed) -> u64 {
     let pid = bed.cluster.worker_pid("m1").unwrap().as_raw_nonzero();
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();

@@ -1,4 +1,4 @@
-//! How mounts begin: by mount(8) and fstab, of a part, as somebody else.
+//! The ways to mount: with mount(8) and fstab, a subtree, and as another user.
 
 use std::fs::{self, File};
 use std::io;
@@ -17,7 +17,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::bed::{Bed, DEADLINE, program};
 use crate::promises::promised;
 
-/// A mount in a folder of the bed; unmounted with it, also when the test fails.
+/// A mount in a folder of the test bed. Dropping it unmounts it, even if the test fails.
 pub struct Mount(pub PathBuf);
 
 impl Mount {
@@ -39,7 +39,7 @@ impl Mount {
         table.lines().find(|line| line.split(' ').nth(1) == Some(&dir)).map(str::to_owned)
     }
 
-    /// By the program itself, with options.
+    /// Mounts with `dfs mount` and these options.
     fn dfs(&self, bed: &Bed, options: &str) -> Output {
         bed.cluster.output(["mount", "-o", options, self.0.to_str().unwrap()]).unwrap()
     }
@@ -112,7 +112,7 @@ fn an_fstab_line_is_mounted_remounted_and_unmounted_by_the_usual_commands() {
     }
     expect_errno(fs::remove_dir(mounted.path("inner")), Errno::ROFS);
     expect_errno(fs::set_permissions(mounted.path("file"), fs::Permissions::from_mode(0o600)), Errno::ROFS);
-    // It is seen to be mounted: no second mount on top of the first.
+    // mount(8) recognises the existing mount, and does not stack a second one on it.
     must(mount(&["-a"]));
     let table_now = fs::read_to_string("/proc/self/mounts").unwrap();
     assert_eq!(table_now.matches("by\\040fstab").count(), 1);
@@ -159,7 +159,8 @@ fn a_subdir_is_all_that_its_mount_shows() {
     must(part.dfs(&bed, "subdir=/a/b"));
 
     assert_eq!(fs::read_dir(&part.0).unwrap().map(|entry| entry.unwrap().file_name()).collect::<Vec<_>>(), ["inside"]);
-    // Up from the top is the folder that holds the mount point, and the cluster's directory is not to be seen there.
+    // The parent of the mount's root is the local folder that holds the mount point, so the cluster's parent directory
+    // is not visible.
     let above = fs::metadata(part.path("inside/../..")).unwrap();
     let local = fs::metadata(bed.dir.path()).unwrap();
     assert_eq!((above.dev(), above.ino()), (local.dev(), local.ino()));
@@ -168,14 +169,14 @@ fn a_subdir_is_all_that_its_mount_shows() {
     std::os::unix::fs::symlink("../secret", part.path("way-out")).unwrap();
     expect_errno(fs::read(part.path("way-out")), Errno::NOENT);
 
-    // Both show one directory, by its names and its number.
+    // Both mounts show the same directory, with the same entries and inode number.
     fs::write(part.path("new"), b"1").unwrap();
     fs::rename(part.path("new"), part.path("inside/new")).unwrap();
     assert_eq!(fs::read(whole.join("a/b/inside/new")).unwrap(), b"1");
     set_mode(&part.0, 0o711);
     let (top, same) = (fs::metadata(&part.0).unwrap(), fs::metadata(whole.join("a/b")).unwrap());
     assert_eq!((top.ino(), top.mode(), top.nlink()), (same.ino(), same.mode(), same.nlink()));
-    // Held by its number: moved by another mount it stays the top.
+    // The mount holds its root by inode number, so that stays the root when another mount moves it.
     fs::rename(whole.join("a/b"), whole.join("moved")).unwrap();
     assert_eq!(fs::read(part.path("inside/new")).unwrap(), b"1");
 
@@ -229,7 +230,8 @@ fn squashed_users_are_somebody_else_to_the_cluster() {
     must(as_user(1000, &squashed.0, "echo x >of-1000"));
     assert_eq!(owner(&squashed.path("of-1000")), (1000, 1000));
 
-    // What they call here is seen all the same: which kind of lock they want, and that they are killed while they wait.
+    // The mount still sees the callers' system calls: which kind of lock they request, and whether they are killed
+    // while they wait.
     let open = || File::options().read(true).write(true).open(squashed.path("mine")).unwrap();
     let (by_flock, by_fcntl) = (open(), open());
     flock(&by_flock, FlockOperation::NonBlockingLockExclusive).unwrap();
@@ -247,7 +249,7 @@ fn squashed_users_are_somebody_else_to_the_cluster() {
     must(all.dfs(&bed, "all_squash,anonuid=1234,anongid=1235"));
     must(as_user(1000, &all.0, "echo by-1000 >shared && chmod 600 shared"));
     assert_eq!(owner(&all.path("shared")), (1234, 1235));
-    // Who it is here makes no difference: they are all one user there.
+    // The local user makes no difference, because the mount maps all of them to one user.
     must(as_user(1001, &all.0, "echo by-1001 >>shared && mv shared renamed && chmod 640 renamed"));
     fs::write(all.path("of-local-root"), b"").unwrap();
     assert_eq!(owner(&all.path("of-local-root")), (1234, 1235));

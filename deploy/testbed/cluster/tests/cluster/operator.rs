@@ -24,7 +24,8 @@ struct Home(TempDir);
 impl Home {
     fn new() -> Home {
         let dir = TempDir::new().unwrap();
-        // By another process: a file that this one had open for writing could be busy when it is executed.
+        // Copy in another process, because executing a file can fail as busy if this process has had it open for
+        // writing.
         assert!(Command::new("install").arg(program()).arg(dir.path().join("dfs")).status().unwrap().success());
         std::os::unix::fs::chown(dir.path(), Some(USER), Some(USER)).unwrap();
         Home(dir)

@@ -1,8 +1,8 @@
-//! Ties tests to the promises of the mount.
+//! Links tests to the documented guarantees of the mount.
 
 use crate::bed::page;
 
-/// Fails unless SEMANTICS.md contains this, so that a promise and its test change together.
+/// Fails unless SEMANTICS.md contains `quote`, so that a guarantee and its test change together.
 pub fn promised(quote: &str) {
     let squeezed = |text: &str| text.split_whitespace().collect::<Vec<_>>().join(" ");
     let promises = squeezed(&page("fuse/SEMANTICS.md"));

@@ -1,4 +1,4 @@
-//! Datanodes that say what fails together with them.
+//! Datanodes that declare their failure domain.
 
 use std::time::{Duration, Instant};
 

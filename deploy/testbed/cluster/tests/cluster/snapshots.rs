@@ -1,4 +1,4 @@
-//! The whole tree as it was, through two mounts.
+//! Snapshots of the whole tree, through two mounts.
 
 use std::fs;
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -16,7 +16,7 @@ fn a_snapshot_has_what_was_done_before_on_any_mount_and_nothing_after() {
     promised("`/.snapshots/NAME` is the whole tree as it was");
     let bed = Bed::start_with_mounts(1, 3, 2, &[]);
     let (here, there) = (bed.cluster.mount(0), bed.cluster.mount(1));
-    // Nothing of this was synced, and the namenodes would hear of most of it a second later.
+    // None of this is synced, and most of it would reach the namenodes only a second later.
     fs::create_dir_all(here.join("project/notes")).unwrap();
     for number in 0..300 {
         fs::write(here.join(format!("project/notes/{number}")), format!("note {number}")).unwrap();
@@ -67,7 +67,7 @@ fn a_snapshot_has_what_was_done_before_on_any_mount_and_nothing_after() {
         }
     }
 
-    // Back it comes, by either way.
+    // Restore from the snapshot, both through the mount and with `dfs cp`.
     fs::copy(here.join(".snapshots/before/large"), here.join("large")).unwrap();
     assert!(fs::read(there.join("large")).unwrap() == large);
     bed.cluster.run(["cp", "-r", "/.snapshots/before/project", "/project-then"]).unwrap();
@@ -79,7 +79,7 @@ fn a_snapshot_has_what_was_done_before_on_any_mount_and_nothing_after() {
     bed.cluster.run(["snapshot", "remove", "before"]).unwrap();
     assert!(!there.join(".snapshots/before").exists());
     drop(open);
-    // Nothing else has the bytes of `large` any more.
+    // Nothing else refers to the data of `large` any more.
     let end = Instant::now() + DEADLINE;
     loop {
         let status: serde_json::Value =
@@ -93,7 +93,7 @@ fn a_snapshot_has_what_was_done_before_on_any_mount_and_nothing_after() {
     assert!(bed.cluster.run(["fsck"]).unwrap().contains("HEALTHY"));
 }
 
-/// Says that it is over when it goes.
+/// Sets the flag when it is dropped.
 struct Ends<'a>(&'a AtomicBool);
 
 impl Drop for Ends<'_> {
@@ -102,7 +102,7 @@ impl Drop for Ends<'_> {
     }
 }
 
-/// As a database does it: what is synced second builds on what was synced first.
+/// As in a database, the data that is synced second depends on the data that was synced first.
 #[test]
 fn of_what_is_synced_a_snapshot_has_all_up_to_some_moment_also_while_the_leader_dies() {
     let bed = Bed::start_with_default_mounts(3, 3, 2, &[]);
@@ -121,7 +121,7 @@ fn of_what_is_synced_a_snapshot_has_all_up_to_some_moment_also_while_the_leader_
                 }
             }
         });
-        // Also if this fails.
+        // Set the flag even if this thread panics.
         let _ends = Ends(&done);
         for number in 0..6 {
             let leader = bed.cluster.leader(DEADLINE).unwrap();
@@ -132,7 +132,8 @@ fn of_what_is_synced_a_snapshot_has_all_up_to_some_moment_also_while_the_leader_
             if number == 3 {
                 bed.cluster.kill(&leader).unwrap();
             }
-            // Who was left behind, as on a machine that stands still for long, is only promised what was committed.
+            // If a mount was late, as on a machine that stalls for long, the snapshot guarantees only its committed
+            // data.
             let taken: serde_json::Value = serde_json::from_str(&create.join().unwrap()).unwrap();
             if taken["late"] == 0 {
                 whole.push(number);

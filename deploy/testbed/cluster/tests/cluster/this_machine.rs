@@ -1,4 +1,5 @@
-//! Who runs on a datanode's machine reads that node's files, and writes to it first, whatever address the machine has.
+//! A client on a datanode's machine reads that node's files directly and writes to that node first, whatever the
+//! machine's address is.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -28,8 +29,8 @@ fn what_a_datanode_of_this_machine_has_is_read_past_the_network() {
     assert!(received < LEN / 8, "{received} bytes came from other machines");
 }
 
-/// With a node more than there are copies, and a new chunk for each file: by chance it would hardly be the same node
-/// six times.
+/// The cluster has one more datanode than there are replicas, and each file gets a new chunk. Chance is unlikely to
+/// choose the same node six times.
 #[test]
 fn what_is_written_on_a_datanodes_machine_goes_to_that_datanode_first() {
     let bed = Bed::start(1, 4, &["--netns"]);

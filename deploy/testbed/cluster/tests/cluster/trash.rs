@@ -1,4 +1,4 @@
-//! What was removed through a mount and comes back by a command.
+//! Removes files through a mount, and restores them from the trash with a command.
 
 mod whole;
 
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use crate::bed::{Bed, DEADLINE};
 
-/// What is in the trash of a file is what the cluster has of it.
+/// Syncs the file, because the trash keeps only the data that the cluster has stored.
 fn write_synced(path: PathBuf, text: &str) {
     let mut file = fs::File::create(path).unwrap();
     file.write_all(text.as_bytes()).unwrap();
@@ -30,9 +30,9 @@ fn a_tree_that_was_removed_comes_back_as_it_was() {
     write_synced(mount.join("project/plan"), "first");
     fs::remove_file(mount.join("project/plan")).unwrap();
     write_synced(mount.join("project/plan"), "second");
-    // Somebody stands in it, as shells do.
+    // Keep the directory open, as a shell does with its working directory.
     let stands = fs::File::open(mount.join("project/drafts")).unwrap();
-    // What the mount has for itself its programs see go at once, and the namenodes hear of it later.
+    // In a delegated directory, the mount's programs see the removal at once, and the namenodes learn of it later.
     fs::remove_dir_all(mount.join("project")).unwrap();
     fs::File::open(mount).unwrap().sync_all().unwrap();
 
@@ -59,7 +59,7 @@ fn a_tree_that_was_removed_comes_back_as_it_was() {
     bed.cluster.run(["trash", "empty"]).unwrap();
     assert_eq!(bed.cluster.run(["trash", "list"]).unwrap(), "");
 
-    // When it is off everything in it goes, and then it does.
+    // Turning the trash off deletes its contents, and then the trash itself.
     write_synced(mount.join("last"), "last");
     fs::remove_file(mount.join("last")).unwrap();
     bed.cluster.run(["trash", "keep", "0"]).unwrap();

@@ -1,4 +1,4 @@
-//! What one mount is to another when processes die between them.
+//! What two mounts see of each other when processes die.
 
 mod races;
 
@@ -22,7 +22,8 @@ fn open(path: &Path) -> File {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path).unwrap()
 }
 
-/// A program that holds the lock file of `dir` until it is killed. Its first output says that it has it.
+/// Starts a program that holds the lock file of `dir` until it is killed. Its first output signals that it has the
+/// lock.
 fn holder(dir: &Path) -> Child {
     let script = "exec 9>>lock; flock 9; echo locked; exec sleep 1000";
     let mut child = Command::new("sh").args(["-c", script]).current_dir(dir).stdout(Stdio::piped()).spawn().unwrap();
@@ -52,12 +53,12 @@ fn a_waiting_lock_is_had_when_the_other_mount_is_killed_and_its_lease_has_ended(
 fn what_a_killed_mount_has_synced_is_there_when_its_lease_has_ended_and_its_locks_are_free() {
     promised("What was synced is seen by every other mount that opens the file or asks for its attributes after that");
     promised("the call may wait until that mount's lease has expired and enough datanodes have reported");
-    // As they are by default: with `dirsync` no file gets a journal.
+    // Use default mounts, because no file gets a journal with `dirsync`.
     let bed = Bed::start_with_default_mounts(1, 3, 2, &[SHORT_LEASE]);
     let (file, there) = (open(&bed.mount().join("log")), bed.cluster.mount(1).join("log"));
     let mut expected = Vec::new();
     let mut append = |number: u8| {
-        // Each lies over the end of the one before.
+        // Each record overlaps the end of the previous one.
         let (at, record) = (70 * usize::from(number), [number + 1; 100]);
         file.write_all_at(&record, at as u64).unwrap();
         file.sync_all().unwrap();
@@ -67,7 +68,7 @@ fn what_a_killed_mount_has_synced_is_there_when_its_lease_has_ended_and_its_lock
     (0..100).for_each(&mut append);
     assert_eq!(fs::metadata(&there).unwrap().len(), 70 * 99 + 100);
     (100..200).for_each(&mut append);
-    // Often enough that the mount gives the locks itself.
+    // Repeat often enough for the mount to get the delegation for the locks.
     for _ in 0..20 {
         flock(&file, FlockOperation::LockExclusive).unwrap();
         flock(&file, FlockOperation::Unlock).unwrap();
@@ -93,12 +94,12 @@ fn locks_and_files_without_a_name_outlive_the_leader() {
 
     let leader = bed.cluster.leader(DEADLINE).unwrap();
     bed.cluster.kill(&leader).unwrap();
-    // The new leader has not heard what is open when the name goes.
+    // The file is removed before the new leader has learned which files are open.
     fs::remove_file(there.join("file")).unwrap();
     assert_eq!(flock(&other, FlockOperation::NonBlockingLockExclusive), Err(rustix::io::Errno::WOULDBLOCK));
     bed.cluster.start(&leader).unwrap();
 
-    // Long enough for all to have announced, and for what nobody holds to be gone.
+    // This takes long enough for all mounts to report their open files, and for unused files to be deleted.
     let next = bed.cluster.leader(DEADLINE).unwrap();
     bed.cluster.wait_caught_up(DEADLINE).unwrap();
     bed.cluster.kill(&next).unwrap();
@@ -115,7 +116,7 @@ fn locks_and_files_without_a_name_outlive_the_leader() {
     bed.expect_healthy();
 }
 
-/// A lock of this open file, on all of it; waits for it if it has to.
+/// Takes an open file description lock on the whole file. With `wait`, it blocks until the lock is free.
 fn lock_open_file(file: &File, kind: i32, wait: bool) -> nix::Result<()> {
     let all = libc::flock { l_type: kind as i16, l_whence: libc::SEEK_SET as i16, l_start: 0, l_len: 0, l_pid: 0 };
     let request = if wait { FcntlArg::F_OFD_SETLKW(&all) } else { FcntlArg::F_OFD_SETLK(&all) };
@@ -158,7 +159,7 @@ fn a_mount_reports_the_locks_that_another_mount_has_taken_and_keeps_the_others()
     assert_eq!(flock(&whole, FlockOperation::NonBlockingLockExclusive), Err(Errno::NOLCK));
     assert_eq!(nix::unistd::close(range.into_raw_fd()), Err(nix::errno::Errno::EIO));
     assert_eq!(flock(&whole, FlockOperation::Unlock), Err(Errno::NOLCK));
-    // That gave it up.
+    // The unlock has cleared the lost lock.
     assert_eq!(flock(&whole, FlockOperation::NonBlockingLockExclusive), Err(Errno::WOULDBLOCK));
 
     drop((whole_there, range_there, kept));
@@ -170,7 +171,7 @@ fn a_mount_reports_the_locks_that_another_mount_has_taken_and_keeps_the_others()
     fs::write(here.join("new"), b"new").unwrap();
 }
 
-/// It stands still, so it learns of nothing until it goes on, and then of all at once.
+/// The mount is suspended, so it learns nothing until it resumes, and then learns of all losses at once.
 #[test]
 fn a_mount_that_stood_still_beyond_its_lease_says_what_it_has_lost() {
     promised(
@@ -200,7 +201,7 @@ fn a_mount_that_stood_still_beyond_its_lease_says_what_it_has_lost() {
     let nameless = before("nameless");
     fs::remove_file(there.join("nameless")).unwrap();
 
-    // Without datanodes to take them the bytes stay in the mount's memory.
+    // Without datanodes, the data stays in the mount's memory.
     let datanodes: Vec<Fault> =
         bed.cluster.datanodes().iter().map(|node| fault::process::pause(&bed.cluster, node).unwrap()).collect();
     for file in [&written, &synced, &closed] {
@@ -215,7 +216,7 @@ fn a_mount_that_stood_still_beyond_its_lease_says_what_it_has_lost() {
     still.undo().unwrap();
 
     let mut bytes = [0; 6];
-    // A write may come before the mount knows of the loss, and is lost then.
+    // A write may arrive before the mount knows of the loss, and is then lost too.
     if let Err(error) = written.write_all_at(b"again", 20) {
         expect_errno(Err::<(), _>(error), Errno::IO);
     }
@@ -226,7 +227,7 @@ fn a_mount_that_stood_still_beyond_its_lease_says_what_it_has_lost() {
     assert_eq!(nix::unistd::close(copy.into_raw_fd()), Err(nix::errno::Errno::EIO));
     expect_errno(synced.sync_all(), Errno::IO);
     assert_eq!(nix::unistd::close(closed.into_raw_fd()), Err(nix::errno::Errno::EIO));
-    // Whoever else had them open.
+    // A descriptor that did not write gets the error too.
     expect_errno(not_written.sync_all(), Errno::IO);
     not_written.sync_all().unwrap();
     assert_eq!(nix::unistd::close(late.into_raw_fd()), Err(nix::errno::Errno::EIO));

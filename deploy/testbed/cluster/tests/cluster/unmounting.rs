@@ -1,4 +1,4 @@
-//! How mounts end: in order, in disorder, and with programs still at work on them.
+//! How mounts end: cleanly, abruptly, and while programs still use them.
 
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
@@ -26,7 +26,7 @@ fn mount_with(bed: &Bed, on: &Mount, options: &str) -> Pid {
     let pid_file = on.0.with_extension("pid");
     let (file, dir) = (pid_file.to_str().unwrap(), on.0.to_str().unwrap());
     let mut mount = bed.cluster.dfs(["mount", "-o", options, "--pid-file", file, dir]);
-    // Where mounts of users other than root leave word of their sessions.
+    // Mounts of users other than root record their sessions in this directory.
     must(mount.env("XDG_RUNTIME_DIR", bed.dir.path()).output().unwrap());
     Pid::from_raw(fs::read_to_string(&pid_file).unwrap().trim().parse().unwrap()).unwrap()
 }
@@ -39,7 +39,7 @@ fn wait_for_end(pid: Pid) {
     }
 }
 
-/// By the kernel alone, as where `umount` knows nothing of the program.
+/// Unmounts through the kernel alone, as on a machine where `umount` has no helper for dfs.
 fn umount(flags: &[&str], dir: &Path) {
     must(Command::new("umount").arg("-i").args(flags).arg(dir).output().unwrap());
 }
@@ -65,7 +65,8 @@ fn after_a_lazy_unmount_programs_go_on_and_then_the_process_ends() {
     assert_eq!(fs::read(bed.mount().join("file")).unwrap(), b"before and after");
 }
 
-/// Makes files by a mount, ends it, gives its process no time for what it has not done by then, and looks for them.
+/// Creates files on a mount, ends the mount, kills its process so that it cannot do any remaining work, and checks that
+/// the files exist.
 fn require_stored(bed: &Bed, mounted: &Mount, pid: Pid, end: impl FnOnce()) {
     let name = pid.to_string();
     fs::create_dir(mounted.path(&name)).unwrap();
@@ -173,7 +174,7 @@ fn sigkill_ends_every_call_and_the_folder_can_be_mounted_again_at_once() {
     let mut open = File::open(mounted.path("file")).unwrap();
     flock(&open, FlockOperation::LockExclusive).unwrap();
 
-    // A call that cannot end by itself soon: whom it asks does not answer.
+    // This call cannot finish soon, because the namenode does not answer.
     bed.cluster.signal("nn1", Signal::STOP).unwrap();
     let (told, calls) = mpsc::channel();
     let path = mounted.path("missing");
@@ -184,14 +185,14 @@ fn sigkill_ends_every_call_and_the_folder_can_be_mounted_again_at_once() {
     calls.recv_timeout(DEADLINE).unwrap();
     kill_process(pid, Signal::KILL).unwrap();
     wait_for_end(pid);
-    // Without its process the kernel ends the call, whether it was under way by then or came after.
+    // Once the mount's process is gone, the kernel fails the call, whether it was already in progress or came later.
     let ended = caller.join().unwrap().unwrap_err();
     expect_cut_off(&ended);
     expect_errno(open.read(&mut [0; 8]), Errno::NOTCONN);
     expect_errno(fs::read_dir(&mounted.0), Errno::NOTCONN);
     bed.cluster.signal("nn1", Signal::CONT).unwrap();
 
-    // With the old file still open, and without anybody having cleaned up.
+    // Mount again while the old file is still open, without any cleanup.
     let again = mount(&bed, &mounted);
     assert_eq!(fs::read(mounted.path("file")).unwrap(), b"synced");
     let reopened = File::open(mounted.path("file")).unwrap();
@@ -218,7 +219,7 @@ fn an_aborted_mount_keeps_hiding_the_local_directory() {
     umount(&["-l"], &mounted.0);
 }
 
-/// The mount's process is gone, or went while the call was under way.
+/// Expects the error for a mount whose process is gone, or ended during the call.
 fn expect_cut_off(error: &io::Error) {
     let errnos = [Errno::NOTCONN, Errno::CONNABORTED].map(|errno| Some(errno.raw_os_error()));
     assert!(errnos.contains(&error.raw_os_error()), "{error}");
@@ -238,7 +239,7 @@ fn a_mount_that_dies_leaves_what_it_has_synced_and_its_directories_to_everybody(
     }
     fs::write(top.join("d7/file"), b"synced").unwrap();
     File::open(top.join("d7/file")).unwrap().sync_all().unwrap();
-    // The next leader has only the rows to tell it whose the directories are.
+    // The next leader knows only from the stored rows who holds the directories' delegations.
     let leader = bed.cluster.leader(DEADLINE).unwrap();
     kill_process(pid, Signal::KILL).unwrap();
     bed.cluster.kill(&leader).unwrap();

@@ -1,4 +1,4 @@
-//! The machines: each node of the cluster on one of its own, and each client.
+//! The simulated machines. Each node and each client has its own.
 
 mod groups;
 
@@ -28,19 +28,19 @@ use crate::disk::Disk;
 const NAMENODES: u64 = 3;
 const CLIENTS: u64 = 3;
 
-/// Few enough that a namenode that was away for long gets a snapshot.
+/// Small enough that a namenode gets a Raft snapshot after a long absence.
 pub const SNAPSHOT_ENTRIES: u64 = 1000;
 pub const KEPT_ENTRIES: u64 = 500;
 
-/// So soon that chunks are compacted and merged while the faults come.
+/// Short enough that chunks are compacted and merged during the faults.
 const COMPACTION_AFTER_MS: u64 = 1000;
 
 pub const CLUSTER: ClusterId = ClusterId([7; 16]);
 
-/// A node that is told to stop has ended after that long.
+/// How long a node may take to stop.
 const STOP: Duration = Duration::from_secs(60);
 
-/// A namenode that was away has everything and leads after that long.
+/// How long a returning namenode may take to catch up and become the leader.
 const HAND_OVER: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy)]
@@ -58,7 +58,7 @@ pub struct Bed {
     pub clients: Vec<Client>,
     /// The metadata groups other than group 0. Their namenodes are not in `nodes`.
     pub groups: Vec<groups::Group>,
-    /// Sees everything, from a machine that nothing is done to.
+    /// A client that can see everything, on a machine that no fault affects.
     pub observer: Dfs,
     hardware: Hardware,
     seed: u64,
@@ -135,7 +135,7 @@ impl Bed {
     }
 
     pub async fn start_on(hardware: Hardware, seed: u64) -> Result<Bed> {
-        // What is synced there costs nothing, and a simulated power cut is not among the faults.
+        // Syncs to memory cost nothing, and the simulation has no power cuts.
         let memory = Path::new("/dev/shm");
         let dir = if memory.is_dir() { TempDir::new_in(memory)? } else { TempDir::new()? };
         let authority = Authority::create(CLUSTER)?;
@@ -310,7 +310,7 @@ impl Bed {
         Ok(Node { id: me.id, name, disks, ip: ip(2, id), config: Config::Datanode(Box::new(config)), running: None })
     }
 
-    /// A client of a machine of its own. One that remembers names is like a mount; one that writes behind is like a
+    /// A client on its own machine. With `remember`, it caches names like a mount. With `write_behind`, it is like a
     /// mount with `-o deferred_close`.
     pub async fn client(&self, id: u64, remember: bool, write_behind: bool) -> Result<Dfs> {
         self.client_with(id, 200 + id, Options { remember, write_behind, ..Options::default() }).await
@@ -346,7 +346,7 @@ impl Bed {
         self.nodes.iter().map(|node| node.ip).chain(self.clients.iter().map(|client| client.ip)).collect()
     }
 
-    /// The namenode that leads; another one while nobody does.
+    /// The position of the leader, or of another namenode while there is no leader.
     pub async fn leader(&self) -> usize {
         let answers = self.observer.each_namenode().await;
         let leader =
@@ -354,21 +354,21 @@ impl Bed {
         leader.map_or(0, |leader| leader.from.0 as usize - 1)
     }
 
-    /// Has this namenode lead.
+    /// Transfers the leadership to this namenode.
     pub async fn hand_over(&self, index: usize) -> Result<()> {
         let to = NodeId(index as u64 + 1);
         let end = Instant::now() + HAND_OVER;
-        // It is told of everything before it may lead.
+        // The namenode must catch up before it can become the leader.
         while !matches!(self.observer.change_group(GroupRequest::HandOver { to }).await, Ok(GroupReply::Leads(now)) if now == to)
         {
             ensure!(Instant::now() < end, "the lead cannot be handed to nn{}", to.0);
-            // Of virtual time, as all of this.
+            // Like all times here, this is virtual time.
             sleep(Duration::from_secs(1)).await;
         }
         Ok(())
     }
 
-    /// Stops a node in order.
+    /// Stops a node cleanly.
     pub async fn stop_node(&mut self, index: usize) {
         if let Err(error) = self.nodes[index].stop().await {
             self.ended.push(format!("{error:#}"));
@@ -379,7 +379,7 @@ impl Bed {
         self.nodes[index].start();
     }
 
-    /// Mends every link and starts every node.
+    /// Restores every link and starts every node.
     pub fn make_whole(&mut self) {
         self.fabric.mend_all();
         self.fabric.delay_as_usual();
@@ -395,12 +395,12 @@ impl Bed {
         Ok(())
     }
 
-    /// Ends everything in order.
+    /// Stops everything cleanly.
     pub async fn stop(mut self) -> Result<()> {
         for client in self.clients.drain(..) {
             client.dfs.shutdown().await.map_err(|error| anyhow!("a client ends: {error}"))?;
         }
-        // Datanodes tell the namenodes that they leave.
+        // Stop the datanodes first, because they notify the namenodes when they leave.
         for node in self.nodes.iter_mut().rev() {
             node.stop().await?;
         }
@@ -453,7 +453,7 @@ fn certificate(authority: &Authority, dir: &Path, role: Role, id: u64) -> Result
     Ok(TlsFiles { ca: path("ca"), cert: path("pem"), key: path("key") })
 }
 
-/// What the nodes say, as `RUST_LOG` asks for it, with virtual time.
+/// Prints the nodes' logs with virtual timestamps, filtered by `RUST_LOG`.
 pub fn log() {
     struct Uptime(Instant);
     impl tracing_subscriber::fmt::time::FormatTime for Uptime {

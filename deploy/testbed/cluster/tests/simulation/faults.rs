@@ -1,4 +1,4 @@
-//! What is done to the machines: links cut in every shape, slow links, nodes that stop and come back.
+//! The faults of the simulation: partitions of every shape, slow links, and nodes that stop and return.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -10,32 +10,32 @@ use crate::bed::Bed;
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Shape {
-    /// Nobody hears it and it hears nobody.
+    /// The leader is isolated in both directions.
     LeaderAlone,
-    /// As before, but one client is with it.
+    /// Like `LeaderAlone`, but one client is on the leader's side.
     LeaderAndClient,
-    /// It speaks to all and hears nobody.
+    /// The leader can send, but receives nothing.
     LeaderDeaf,
     LeaderMute,
-    /// From the other namenodes only.
+    /// The leader is cut off only from the other namenodes.
     LeaderAmongNamenodes,
-    /// Machines that do not hear each other, in one direction or both.
+    /// Pairs of machines cannot reach each other, in one direction or both.
     PairsApart,
-    /// All machines in two parts.
+    /// The machines are split into two groups.
     TwoParts,
-    /// More and more links, mended in another order.
+    /// Links are cut one after the other, and restored in another order.
     OneByOne,
     ClientAlone,
     /// Cut off at first, and then behind firewalls that admit only replies.
     DatanodesAlone,
     SlowLinks,
-    /// Stopped in order.
+    /// A namenode stops cleanly.
     NamenodeStops,
     DatanodeStops,
-    /// Gone without a word, as far as others can tell.
+    /// The leader stops without notifying any other node.
     LeaderVanishes,
     DatanodeVanishes,
-    /// All at once.
+    /// All namenodes stop at once.
     NamenodesStop,
 }
 
@@ -125,7 +125,7 @@ pub async fn inflict(bed: &mut Bed, shape: Shape, hold: Duration, dice: &mut Dic
     bed.fabric.delay_as_usual();
 }
 
-/// Parts `some` from all others: nothing gets out, nothing gets in, or both.
+/// Cuts `some` off from all other machines, for outgoing traffic, incoming traffic or both.
 pub fn part(bed: &Bed, some: &[IpAddr], all: &[IpAddr], out: bool, in_: bool) {
     for one in some {
         for other in all.iter().filter(|other| !some.contains(other)) {
@@ -155,7 +155,8 @@ async fn one_by_one(bed: &mut Bed, all: &[IpAddr], hold: Duration, dice: &mut Di
     bed.fabric.mend_all();
 }
 
-/// Nodes stop, are away, and start again. One that vanishes is cut off first, so that its last words are not heard.
+/// Stops nodes, and restarts them after `hold`. With `vanish`, a node is cut off first, so that its shutdown messages
+/// do not arrive.
 async fn stop(bed: &mut Bed, nodes: &[usize], vanish: bool, hold: Duration) {
     let all = bed.machines();
     if vanish {

@@ -214,7 +214,7 @@ fn s3_versions_expire_by_lifecycle_rules() {
     in_virtual_time(versions::expiring()).unwrap_or_else(|error| panic!("{error:?}"));
 }
 
-/// Runs a future on a thread whose time passes only when nobody has anything to do.
+/// Runs a future on a thread whose clock advances only when all tasks are idle.
 fn in_virtual_time<T>(work: impl Future<Output = Result<T>>) -> Result<T> {
     in_virtual_time_from(dfs_rpc::since_1970(), work)
 }

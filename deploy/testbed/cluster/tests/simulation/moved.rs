@@ -1,5 +1,5 @@
-//! A file is open, and its reader knows where its bytes are. Then they are put into another chunk, and the one that the
-//! reader knows goes.
+//! A reader has a file open and has cached the location of its data. Compaction then moves the data to another chunk,
+//! and deletes the chunk that the reader knows.
 
 use std::time::Duration;
 
@@ -17,7 +17,8 @@ const ROOT: Caller = Caller::ROOT;
 const LEN: usize = 3 << 20;
 const KEPT: usize = 300_000;
 
-/// For the chunk to be found, gathered by its nodes and named; and until an order has reached every node.
+/// Enough time for the leader to find the chunk, compact it and commit the new one, and for an order to reach every
+/// node.
 const SOON: Duration = Duration::from_secs(120);
 const ORDERED: Duration = Duration::from_secs(10);
 
@@ -29,14 +30,14 @@ pub async fn by_compaction() -> Result<()> {
     let written = make(writer, content.clone()).await.map_err(|error| anyhow!("write the file: {error}"))?;
     let inode = written.inode();
     let open = reader.open(&ROOT, inode, OpenMode::READ).await.map_err(|error| anyhow!("open it: {error}"))?;
-    // Of a range in the middle, so that nothing is read ahead of need: what it learns is where all of the file is.
+    // Read a range in the middle, which prefetches nothing. The reader still learns the locations of the whole file.
     expect(&open, &content, 60_000, 1000).await?;
     let before = chunk_of(&bed.observer, inode).await?;
 
     let end = Instant::now() + SOON;
     while chunk_of(&bed.observer, inode).await? == before {
         ensure!(Instant::now() < end, "the chunk that is mostly dead is not compacted");
-        // Of virtual time, as all of this.
+        // Like all times here, this is virtual time.
         sleep(Duration::from_secs(1)).await;
     }
     sleep(ORDERED).await;
@@ -50,7 +51,7 @@ pub async fn by_compaction() -> Result<()> {
     bed.stop().await
 }
 
-/// A file of which the front is left.
+/// Writes a file and truncates it, so that only its start is left.
 async fn make(dfs: &Dfs, content: Bytes) -> Result<File, Error> {
     let name = Name::new("moved").map_err(|error| Error::new(dfs_proto::ErrorKind::Internal, format!("{error:?}")))?;
     let options = MakeOptions { exclusive: true, open: Some(OpenMode::READ_WRITE), ..MakeOptions::default() };

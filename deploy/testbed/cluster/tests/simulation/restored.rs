@@ -1,4 +1,4 @@
-//! A client stays connected while the cluster is restored from a backup, which takes the versions of files back.
+//! A client stays connected while the cluster is restored from a backup, which rolls back the versions of files.
 
 use std::time::Duration;
 

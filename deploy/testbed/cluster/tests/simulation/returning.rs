@@ -1,5 +1,5 @@
-//! A leader is cut off with proposals under way. The others go on without it for so long that it gets a snapshot
-//! instead of the entries it has missed, and nobody tells it what became of its proposals. Then it leads again.
+//! A leader is cut off with proposals in flight. The other namenodes continue for so long that it gets a Raft snapshot
+//! instead of the missed entries, and never learns the outcome of its proposals. It then becomes the leader again.
 
 use std::time::Duration;
 
@@ -14,10 +14,10 @@ use crate::faults::part;
 
 const ROOT: Caller = Caller::ROOT;
 
-/// More entries than a namenode takes before its next snapshot, and keeps behind it.
+/// More entries than a namenode applies between snapshots and retains after one.
 const ENTRIES: u64 = 2 * SNAPSHOT_ENTRIES + KEPT_ENTRIES;
 
-/// For everything that needs no more than an election.
+/// The deadline for steps that need at most an election.
 const SOON: Duration = Duration::from_secs(30);
 
 pub async fn by_a_snapshot() -> Result<()> {
@@ -27,7 +27,7 @@ pub async fn by_a_snapshot() -> Result<()> {
     make(&with_it, "before").await?;
 
     part(&bed, &[bed.nodes[old].ip, bed.clients[1].ip], &bed.machines(), true, true);
-    // It is proposed, and never committed.
+    // This change is proposed but never committed.
     let under_way = tokio::spawn(async move { make(&with_it, "under way").await });
     for number in 0..ENTRIES {
         make(&other, &format!("meanwhile{number}")).await?;

@@ -1,5 +1,5 @@
-//! Sessions of clients that live, and namenodes that cannot know it: a leader that was cut off while another one took its
-//! place, and one that is left without a majority.
+//! Sessions must survive when a namenode cannot know that their clients are alive. The cases are a deposed leader that
+//! was cut off, and a leader without a majority.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -14,16 +14,16 @@ use crate::bed::Bed;
 use crate::faults::part;
 use crate::returning::make;
 
-/// For everything that needs no more than an election.
+/// The deadline for steps that need at most an election.
 const SOON: Duration = Duration::from_secs(30);
 
-/// After so long without a word a session ends.
+/// A session ends after this time without a message from its client.
 fn lease() -> Duration {
     Duration::from_millis(dfs_namenode::Timers::default().session_lease_ms)
 }
 
-/// Clients that have gone on with the successor reach nobody but the leader of before: of one it has not heard for longer
-/// than a lease, of the other never.
+/// Clients that have been using the new leader can reach only the former one. It has not heard from one of them for
+/// longer than a lease, and has never heard from the other.
 pub async fn with_a_leader_of_before() -> Result<()> {
     let mut bed = Bed::start(1).await?;
     let old = bed.leader().await;
@@ -33,12 +33,12 @@ pub async fn with_a_leader_of_before() -> Result<()> {
     let others: Vec<IpAddr> =
         (0..bed.nodes.len()).filter(|index| *index != old).map(|index| bed.nodes[index].ip).collect();
     part(&bed, &[bed.nodes[old].ip], &others, true, true);
-    // Of virtual time, as all of this.
+    // Like all times here, this is virtual time.
     sleep(2 * lease()).await;
     let of_stranger = session(&stranger).await?;
     make(&known, "with the successor").await?;
 
-    // For less than a lease: the successor may end what it does not hear of.
+    // The cut is shorter than a lease, because the new leader may end sessions that it does not hear from.
     let clients = [bed.clients[1].ip, bed.clients[2].ip];
     part(&bed, &clients, &others, true, true);
     let asked = [(&known, "of one it knows"), (&stranger, "of one it does not")].map(|(dfs, name)| {
@@ -50,7 +50,8 @@ pub async fn with_a_leader_of_before() -> Result<()> {
     for call in asked {
         timeout(SOON, call).await.context("a call of a client that was cut off does not end")???;
     }
-    // Nor does anything come of what it has decided about them alone, or remembers when it leads again.
+    // What the former leader decided about the sessions while isolated, or still has in memory, must have no effect
+    // when it leads again.
     bed.hand_over(old).await?;
     sleep(2 * lease()).await;
     goes_on(&known, of_known).await?;
@@ -136,10 +137,10 @@ fn leases_stand_still_while_the_leader_hears_its_datanodes_but_has_no_majority()
     });
 }
 
-/// The leader that is left hears its clients, and can tell nobody.
+/// The remaining leader hears from its clients, but cannot reach another namenode.
 pub async fn without_a_majority() -> Result<()> {
     let mut bed = Bed::start(1).await?;
-    // It has no watch stream either: all that is heard of it are its renewals.
+    // This client has no watch stream either, so the leader receives only its renewals.
     let idle = bed.clients[1].dfs.clone();
     let before = session(&idle).await?;
     let leader = bed.leader().await;
@@ -151,7 +152,7 @@ pub async fn without_a_majority() -> Result<()> {
     sleep(3 * lease()).await;
     bed.make_whole();
     timeout(SOON, make(&idle, "after")).await.context("nothing is done when the namenodes are back")??;
-    // So that what was decided meanwhile would have come to pass.
+    // Wait long enough for any decision from that time to take effect.
     sleep(lease()).await;
     goes_on(&idle, before).await?;
     bed.stop().await

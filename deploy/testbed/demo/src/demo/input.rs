@@ -1,5 +1,5 @@
-//! Real input: the source code of the project's own dependencies, and one large file made of the Rust
-//! toolchain's. Both are on any machine that has just built the project.
+//! The demo's input: the source code of the project's dependencies, and one large file made from the files of the Rust
+//! toolchain. Both are on any machine that has just built the project.
 
 use std::fs::{self, File};
 use std::io::{Read, Write};
@@ -18,7 +18,7 @@ pub struct Input {
 }
 
 impl Input {
-    /// Gathers at least `files` source files and a file of at least `large_mib` MiB below `dir`.
+    /// Collects at least `files` source files and a file of at least `large_mib` MiB below `dir`.
     pub fn collect(dir: &Path, files: usize, large_mib: u64) -> Result<Input> {
         let tree_root = dir.join("sources");
         fs::create_dir_all(&tree_root)?;
@@ -47,7 +47,8 @@ impl Input {
     }
 }
 
-/// The unpacked sources of the packages this project was built from, smallest names first.
+/// The unpacked sources of all packages in cargo's registry cache, sorted by path. They include this project's
+/// dependencies.
 fn packages() -> Result<Vec<PathBuf>> {
     let home = std::env::var_os("CARGO_HOME").map(PathBuf::from);
     let home = home.or_else(|| std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".cargo")));
@@ -62,7 +63,7 @@ fn packages() -> Result<Vec<PathBuf>> {
     Ok(packages)
 }
 
-/// Strings the toolchain's files together, over and over, up to `bytes`.
+/// Concatenates the toolchain's files repeatedly, up to `bytes`.
 fn large_file(path: &Path, bytes: u64) -> Result<u64> {
     let sysroot = Command::new("rustc").args(["--print", "sysroot"]).output()?;
     let sysroot = PathBuf::from(String::from_utf8(sysroot.stdout)?.trim());
@@ -86,7 +87,7 @@ fn large_file(path: &Path, bytes: u64) -> Result<u64> {
         if written >= bytes {
             return Ok(bytes);
         }
-        // The round goes in between, so that no two 64 MiB stretches are alike.
+        // A header with the round's number keeps any two 64 MiB ranges from being equal.
         let header = format!("\n{round} {}\n", file.display());
         out.write_all(&header.as_bytes()[..header.len().min((bytes - written) as usize)])?;
         written += header.len() as u64;

@@ -18,7 +18,7 @@ const HEALTH_DEADLINE: Duration = Duration::from_secs(180);
 const SUITE_DEADLINE: Duration = Duration::from_secs(1200);
 
 pub struct Bed {
-    /// Before the cluster, so that they are dropped first.
+    /// Declared before the cluster, so that they are dropped first.
     gateways: Vec<Server>,
     pub cluster: Cluster,
     pub program: PathBuf,
@@ -57,7 +57,7 @@ impl Bed {
     }
 
     fn start_gateway(&mut self, name: &str, addrs: [SocketAddr; 4], flags: &[&str]) -> Result<()> {
-        // Small blocks give small files several.
+        // With small blocks, even small files have several.
         let mut command = self.cluster.dfs(["gateway", "--hdfs-block-mib=1"]);
         let ports = [("hdfs", "RPC"), ("hdfs-data", "DATA"), ("webhdfs", "WEB"), ("http", "HTTP")];
         for ((flag, port), addr) in ports.into_iter().zip(addrs) {

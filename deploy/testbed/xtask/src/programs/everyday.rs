@@ -1,4 +1,4 @@
-//! What people do with files all day.
+//! Everyday programs that work with files.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
@@ -13,10 +13,10 @@ use super::Place;
 use super::run::run;
 use crate::run::workspace;
 
-/// Several times what each takes on two busy cores.
+/// Several times as long as each program takes on two busy cores.
 const DEADLINE: Duration = Duration::from_secs(120);
 
-/// Enough to see a program go wrong; copying all of them in and out would only take longer.
+/// Enough files to reveal an error. Copying the whole project in and out would only take longer.
 const SAMPLE: [&str; 6] = ["proto", "fuse", "deploy", "README.md", "Cargo.toml", "Cargo.lock"];
 
 impl Place<'_> {
@@ -26,7 +26,7 @@ impl Place<'_> {
         run(&log, &self.logs, Command::new(program).args(arguments).current_dir(&self.dir), DEADLINE)
     }
 
-    /// A third of the files of the project, with a few of the kinds that it lacks.
+    /// Copies a third of the project's files, and adds a few of the file types that the project lacks.
     fn sample(&self) -> Result<std::path::PathBuf> {
         let (tar, tree) = (self.local.join("sample.tar"), self.local.join("sample"));
         let mut archive = Command::new("git");
@@ -57,7 +57,7 @@ fn text(path: &Path) -> Result<&str> {
     path.to_str().with_context(|| format!("{} is not UTF-8", path.display()))
 }
 
-/// The project itself: cloned, checked, changed, packed, checked again.
+/// Clones the project, verifies the clone, changes and packs it, and verifies it again.
 pub fn git(place: &Place) -> Result<String> {
     let source = format!("file://{}", workspace().display());
     place.call("git", ["clone", "--quiet", &source, "clone"])?;
@@ -83,7 +83,7 @@ pub fn git(place: &Place) -> Result<String> {
     Ok(format!("{commits} commits"))
 }
 
-/// A crate of its own is built, run, changed, and run again.
+/// Builds and runs a small crate, changes it, and runs it again.
 pub fn cargo_build(place: &Place) -> Result<String> {
     let hello = place.dir.join("hello");
     fs::create_dir_all(hello.join("src"))?;
@@ -108,7 +108,7 @@ pub fn cargo_build(place: &Place) -> Result<String> {
     Ok(String::new())
 }
 
-/// Out of an archive, into another one, and both compared with what lies there.
+/// Extracts an archive, packs the files into another, and compares both archives with the files.
 pub fn tar(place: &Place) -> Result<String> {
     let tree = place.sample()?;
     let tree = text(&tree)?;
@@ -117,28 +117,28 @@ pub fn tar(place: &Place) -> Result<String> {
     place.call("tar", ["--extract", "--same-permissions", "--file", "in.tar", "--directory", "out"])?;
     place.call("tar", ["--compare", "--file", "in.tar", "--directory", "out"])?;
     place.call("tar", ["--create", "--sparse", "--file", "again.tar", "--directory", "out", "."])?;
-    // The copy that went through the mount twice, with the original on the local disk.
+    // Compare the copy that has passed through the mount twice with the original on the local disk.
     place.call("tar", ["--compare", "--file", "again.tar", "--directory", tree])?;
     let names = place.dir.join("out");
     ensure!(fs::metadata(names.join("README.md"))?.nlink() == 2, "a hard link became a copy");
     Ok(String::new())
 }
 
-/// Twice: the second has nothing to do.
+/// Runs rsync twice. The second run must have nothing to do.
 pub fn rsync(place: &Place) -> Result<String> {
     let from = format!("{}/", text(&place.sample()?)?);
     let arguments = ["-aH", "--checksum", "--itemize-changes", &from, "copy/"];
     let first = place.call("rsync", arguments)?;
     let second = place.call("rsync", arguments)?;
     ensure!(second.is_empty(), "rsync copies again what it has copied:\n{second}");
-    // A change of one file is all that there is to do then.
+    // After a change to one file, rsync must transfer only that file.
     fs::write(place.dir.join("copy/Cargo.toml"), b"other")?;
     let third = place.call("rsync", arguments)?;
     ensure!(third.lines().count() == 1, "one file was changed, and rsync copies:\n{third}");
     Ok(format!("{} entries", first.lines().count()))
 }
 
-/// Bytes are kept and holes need not become bytes.
+/// Checks that a sparse copy keeps the data and the holes.
 pub fn copy_sparse(place: &Place) -> Result<String> {
     const SIZE: u64 = 64 << 20;
     let sparse = place.dir.join("sparse");
@@ -158,7 +158,7 @@ pub fn copy_sparse(place: &Place) -> Result<String> {
     Ok(format!("{} KiB of {} MiB are bytes", copy.blocks() / 2, SIZE >> 20))
 }
 
-/// A package is built on the mount and unpacked there.
+/// Builds a package on the mount and unpacks it there.
 pub fn dpkg_deb(place: &Place) -> Result<String> {
     let tree = place.dir.join("tree");
     fs::create_dir_all(tree.join("DEBIAN"))?;
@@ -178,7 +178,7 @@ pub fn dpkg_deb(place: &Place) -> Result<String> {
     Ok(String::new())
 }
 
-/// Files and trees: within the mount by a rename, to it and from it by a copy.
+/// Moves files and trees: within the mount by a rename, and to and from it by a copy.
 pub fn mv(place: &Place) -> Result<String> {
     let tree = place.sample()?;
     let (digest, _) = digest_file(&tree.join("Cargo.lock"))?;
@@ -194,7 +194,7 @@ pub fn mv(place: &Place) -> Result<String> {
     ensure!(digest_file(&place.dir.join("a/lock"))?.0 == digest, "a moved file differs");
     place.call("mv", ["a/lock", "c/moved/Cargo.lock"])?;
     place.call("mv", ["c/moved", text(&tree)?])?;
-    // Fifos are the same and not to be read; everything else is compared byte by byte.
+    // `diff` must not read the FIFOs. It compares everything else byte by byte.
     place.call("diff", ["-r", "--no-dereference", "--exclude=fifo", text(&tree)?, &original])?;
     ensure!(fs::read_dir(place.dir.join("c"))?.next().is_none(), "something is left behind");
     Ok(String::new())

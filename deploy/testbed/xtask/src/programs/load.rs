@@ -1,4 +1,4 @@
-//! Programs that are made to find faults by load: fio, stress-ng, dbench.
+//! Stress tests: fio, stress-ng and dbench.
 
 use std::process::Command;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use super::run::run;
 
 const DEADLINE: Duration = Duration::from_secs(150);
 
-/// Every block carries its own checksum; two jobs at a time.
+/// Runs two jobs at a time. Every block carries its own checksum.
 pub fn fio(place: &Place) -> Result<String> {
     let jobs = [
         ("random", ["--rw=randwrite", "--bs=64k", "--ioengine=psync", "--fsync=16"]),
@@ -22,20 +22,21 @@ pub fn fio(place: &Place) -> Result<String> {
         let mut fio = Command::new("fio");
         fio.arg(format!("--name={name}")).arg("--directory").arg(&place.dir).args(arguments);
         fio.args(["--size=12m", "--numjobs=2", "--verify=xxhash", "--verify_fatal=1", "--do_verify=1"]);
-        // It leaves its notes on what is verified where it was started.
+        // fio writes its verification state to its working directory.
         fio.current_dir(&place.local);
         run(&format!("fio-{name}"), &place.logs, &mut fio, DEADLINE)?;
     }
     Ok(format!("{} patterns", jobs.len()))
 }
 
-/// The stressors of the file system class, all at once. Left out are:
-/// bind-mount, binderfs, dup, eventfd, funccall, io, ioprio, procfs: not about the file system they run in;
-/// chdir, link, symlink: make 8192 names each and take them away one by one, for which there is no time here;
-/// fiemap, verity: FUSE has no such calls, and they skip themselves;
-/// file-ioctl, inode-flags, chattr: FUSE passes no ioctl on, so they would try nothing;
-/// open: wants 20,000 descriptors at once, which is a test of the machine;
-/// xattr: skips itself as long as there are no extended attributes.
+/// The stressors of the file system class, which all run at once. These are left out:
+///
+/// * bind-mount, binderfs, dup, eventfd, funccall, io, ioprio and procfs do not test the file system that they run in.
+/// * chdir, link and symlink each create 8192 names and remove them one by one, which takes too long.
+/// * fiemap and verity skip themselves, because FUSE has no such calls.
+/// * file-ioctl, inode-flags and chattr would test nothing, because FUSE does not pass ioctls on.
+/// * open needs 20,000 descriptors at once, which tests the machine.
+/// * xattr skips itself on a file system without extended attributes.
 const STRESSORS: [&str; 34] = [
     "access",
     "chmod",
@@ -78,7 +79,7 @@ pub fn stress_ng(place: &Place) -> Result<String> {
     for stressor in STRESSORS {
         stress.arg(format!("--{stressor}")).arg("1");
     }
-    // Small pieces: most of it is the number of calls, and what is left over is removed one by one.
+    // Use small sizes, because the number of calls matters most, and leftover files are removed one by one.
     stress.args(["--dentries", "64", "--hdd-bytes", "8m", "--iomix-bytes", "8m", "--fallocate-bytes", "16m"]);
     stress.args(["--dirdeep-bytes", "1m", "--sync-file-bytes", "4m", "--seek-size", "8m", "--readahead-bytes", "8m"]);
     stress.args(["--mmap-bytes", "4m", "--mmap-file", "--verify", "--no-rand-seed", "--timeout", "12s"]);
@@ -90,13 +91,14 @@ pub fn stress_ng(place: &Place) -> Result<String> {
     Ok(format!("{} stressors", STRESSORS.len()))
 }
 
-/// The load of a file server.
+/// Simulates the load of a file server.
 pub fn dbench(place: &Place) -> Result<String> {
     let mut dbench = Command::new("dbench");
     dbench.args(["-t", "8", "-c", "/usr/share/dbench/client.txt", "-D"]).arg(&place.dir).arg("2");
     let said = run("dbench", &place.logs, &mut dbench, DEADLINE)?;
     let rate = said.lines().rfind(|line| line.starts_with("Throughput"));
-    // The semaphore is for its processes to begin together. It goes on without, and says nothing of files by that.
+    // dbench uses the semaphore to start its processes together. It continues without one, so that error says nothing
+    // about the file system.
     let failed = |line: &str| line.contains("failed") && !line.contains("barrier semaphore");
     ensure!(rate.is_some() && !said.lines().any(failed), "dbench says:\n{said}");
     Ok(rate.unwrap_or_default().to_owned())

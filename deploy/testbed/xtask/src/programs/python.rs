@@ -1,4 +1,4 @@
-//! Python's own tests of what it does with files: of `os`, `shutil`, `tempfile` and others.
+//! Python's own tests of its file handling: `os`, `shutil`, `tempfile` and others.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,7 +15,7 @@ use crate::prerequisites::PYTHON;
 
 const RUNNER: &str = include_str!("python_tests.py");
 
-/// Those that are about files, without what takes long for other reasons.
+/// The tests that concern files, except for those that are slow for other reasons.
 const TESTS: [&str; 9] = [
     "test.test_os",
     "test.test_posix",
@@ -28,21 +28,22 @@ const TESTS: [&str; 9] = [
     "test.test_fcntl",
 ];
 
-/// Left out, because they go 30 directories deep with 100 readers at a time: the kernel asks the mount process about
-/// each part of each path, a quarter of a million times. They pass, and take most of a minute.
+/// These tests descend 30 directories with 100 readers at a time, so the kernel sends the mount a quarter of a million
+/// lookups of path components. They pass, but take almost a minute.
 const LEFT_OUT: [&str; 2] = ["-test_walk_many_open_files", "-test_glob_many_open_files"];
 
-/// Several times what they take on two busy cores.
+/// Several times as long as the tests take on two busy cores.
 const DEADLINE: Duration = Duration::from_secs(600);
 
-/// What became of the tests.
+/// The results of the tests.
 struct Outcome {
     ran: usize,
     failed: BTreeSet<String>,
     skipped: BTreeSet<String>,
 }
 
-/// On a local disk and on the mount: what fails or is skipped there may do so here, and nothing else.
+/// Runs the tests on a local disk and on the mount. Only a test that fails or is skipped on the local disk may do so on
+/// the mount.
 pub fn own_tests(place: &Place) -> Result<String> {
     prerequisites::install_python_tests()?;
     let local = run_in(place, &place.local, "python-local")?;
@@ -65,7 +66,7 @@ fn run_in(place: &Place, dir: &Path, log: &str) -> Result<Outcome> {
     fs::write(&runner, RUNNER)?;
     fs::create_dir(&work)?;
     let mut python = Command::new(PYTHON);
-    // Both make their files in the working directory and in TMPDIR.
+    // The tests create their files both in the working directory and in TMPDIR.
     python.arg(&runner).args(TESTS).args(LEFT_OUT).current_dir(&work).env("TMPDIR", &work);
     let said = run(log, &place.logs, &mut python, DEADLINE)?;
     let named = |verdict: &str| -> BTreeSet<String> {

@@ -62,7 +62,7 @@ fn under_kills(check: Check, place: &Place) -> Result<String> {
         let (result, count) = repeating(Duration::from_millis(every_ms), kill, || check(&round))?;
         kills += count;
         if let Err(error) = result {
-            // A program that misses a lost file fails in its own words.
+            // A program that cannot find a lost file reports that with its own message.
             let is_reported = says(&error, &ERRORS) || losses(place)? != before;
             if says(&error, &VIOLATIONS) || !is_reported {
                 return Err(error);

@@ -1,4 +1,4 @@
-//! Running somebody else's program: with a deadline, and with what it said at hand when it fails.
+//! Runs a third-party program with a deadline, and keeps its output for the error message.
 
 use std::fmt;
 use std::fs::{self, File};
@@ -10,10 +10,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, bail};
 use rustix::process::{Pid, Signal, kill_process_group};
 
-/// How often it is looked whether a program has ended.
+/// The interval between checks of whether a program has exited.
 const POLL: Duration = Duration::from_millis(10);
 
-/// How long a killed program may take to be gone. One that hangs in the file system never is.
+/// How long a killed program may take to exit. One that hangs in the file system never does.
 const DEATH: Duration = Duration::from_secs(20);
 
 /// Lines of a program's output that are shown when it fails.
@@ -52,7 +52,7 @@ impl Running {
         Ok(self.child.try_wait()?.is_some())
     }
 
-    /// What it printed. An exit code other than 0, or no end before the deadline, is an error.
+    /// Waits for the program and returns its output. Fails on a nonzero exit code, or if the deadline passes.
     pub fn finish(mut self) -> Result<String> {
         let ended = wait(&mut self.child, self.end)?;
         if ended.is_none() {
@@ -67,7 +67,7 @@ impl Running {
     }
 }
 
-/// Starts and finishes.
+/// Starts a program and waits for its output.
 pub fn run(name: &str, logs: &Path, command: &mut Command, deadline: Duration) -> Result<String> {
     Running::start(name, logs, command, deadline)?.finish()
 }
@@ -85,10 +85,11 @@ pub fn wait(child: &mut Child, end: Instant) -> Result<Option<ExitStatus>> {
     }
 }
 
-/// SIGKILL to a program and all that it has started. Fails if it does not die: then a system call hangs.
+/// Sends SIGKILL to a program and its children. Fails if the program does not die, which means that a system call
+/// hangs.
 pub fn kill_group(child: &mut Child) -> Result<()> {
     let group = Pid::from_child(child);
-    // Gone already is as good.
+    // The group may have exited already.
     let _ = kill_process_group(group, Signal::KILL);
     match wait(child, Instant::now() + DEATH)? {
         Some(_) => Ok(()),

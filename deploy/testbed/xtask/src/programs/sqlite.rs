@@ -1,4 +1,4 @@
-//! A database whose program is killed in the middle of its work, or the mount below it.
+//! Kills SQLite, or the mount below it, in the middle of its work.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -14,26 +14,26 @@ use super::Place;
 use super::restarts::{Restart, clear_sync_error, kill_worker};
 use super::run::{kill_group, run};
 
-/// Times that each is killed.
+/// The number of kills in each check.
 const ROUNDS: u64 = 3;
 
-/// Rows acknowledged in each round before it is.
+/// The number of rows that are acknowledged before each kill.
 const ROWS: u64 = 25;
 
 /// Enough for the rounds to take several seconds.
 const ROWS_UNDER_HAND_OVERS: u64 = 200;
 
-/// The cluster's own, which can be killed and started again.
+/// The cluster's own mount, which can be killed and restarted.
 const MOUNT: &str = "m1";
 
-/// For one row, and for a check: far more than either takes.
+/// The deadline for one row, and for a check. It is far longer than either takes.
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// What is killed just before the program.
 #[derive(Clone, Copy)]
 enum Victim {
     Nothing,
-    /// The cluster's own.
+    /// The cluster's own mount.
     Mount,
     Worker,
 }
@@ -42,7 +42,7 @@ pub fn rollback_journal(place: &Place) -> Result<String> {
     killed_in_mid_write(place, "DELETE")
 }
 
-/// Shared memory beside the database: works on one mount.
+/// WAL mode maps shared memory beside the database, which works on a single mount.
 pub fn write_ahead_log(place: &Place) -> Result<String> {
     killed_in_mid_write(place, "WAL")
 }
@@ -59,7 +59,7 @@ fn killed_in_mid_write(place: &Place, mode: &str) -> Result<String> {
     Ok(format!("{} rows, {} kills", rows + below, 2 * ROUNDS))
 }
 
-/// After each SIGKILL the database is sound and holds every row that was acknowledged. Returns the number of rows.
+/// Checks after each SIGKILL that the database is intact and has every acknowledged row. Returns the number of rows.
 fn killed_again_and_again(place: &Place, dir: &Path, mode: &str, victim: Victim) -> Result<u64> {
     let database = dir.join("test.db");
     let mut acknowledged = 0;
@@ -84,17 +84,17 @@ fn killed_again_and_again(place: &Place, dir: &Path, mode: &str, victim: Victim)
         let (last, rows): (u64, u64) = (numbers.0.parse()?, numbers.1.parse()?);
         ensure!(last == rows, "{rows} rows up to number {last}: one in between is missing");
         ensure!(last >= acknowledged, "{acknowledged} rows were acknowledged and {last} are there");
-        // The one under way may have made it.
+        // The row in flight may have been committed.
         acknowledged = last;
     }
     Ok(acknowledged)
 }
 
-/// Inserts rows from number `first` on; kills the victim and the program with one under way. The last number
-/// it acknowledged.
+/// Inserts rows from number `first` on, and then kills the victim and the program while a row is in flight. Returns the
+/// last acknowledged number.
 fn insert_until_killed(place: &Place, database: &Path, mode: &str, first: u64, victim: Victim) -> Result<u64> {
     let mut command = Command::new("stdbuf");
-    // It would acknowledge in blocks of 4 KiB otherwise.
+    // Without line buffering, the acknowledgements would arrive in blocks of 4 KiB.
     command.args(["--output=L", "sqlite3", "-bail"]).arg(database).process_group(0);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("stdbuf and sqlite3")?;
     let mut statements = child.stdin.take().context("its input")?;
@@ -109,7 +109,7 @@ fn insert_until_killed(place: &Place, database: &Path, mode: &str, first: u64, v
     });
     let rows = if place.options.restart == Some(Restart::HandOver) { ROWS_UNDER_HAND_OVERS } else { ROWS };
     let worked = insert(&mut statements, &answers, mode, first, rows);
-    // With a row under way that nobody waits for.
+    // Send one more row without waiting for it.
     let under_way = worked.as_ref().map(|last| writeln!(statements, "{}", row(last + 1)));
     let killed = match victim {
         Victim::Nothing => Ok(()),
@@ -117,7 +117,7 @@ fn insert_until_killed(place: &Place, database: &Path, mode: &str, first: u64, v
         Victim::Worker => kill_worker(place),
     };
     let killed = killed.and(kill_group(&mut child));
-    // A broken pipe at the very end tells no more than the answers do.
+    // Ignore a broken pipe on the last write, because it adds nothing to the program's replies.
     drop(under_way);
     drop(answers);
     let _ = listener.join();

@@ -1,4 +1,4 @@
-//! Suites that others wrote for file systems: pjdfstest and fsx.
+//! Third-party test suites for file systems: pjdfstest and fsx.
 
 use std::fs;
 use std::process::Command;
@@ -11,33 +11,35 @@ use super::Place;
 use super::run::{Running, run};
 use crate::tools::{FSX, PJDFSTEST};
 
-/// A small part of what is worth running now and then: `cargo xtask programs --only fsx --fsx-operations 200000`.
+/// The default is a short run. Occasionally run a longer one: `cargo xtask programs --only fsx --fsx-operations
+/// 200000`.
 pub const FSX_OPERATIONS: u64 = 5000;
 
 const FSX_SEEDS: [u64; 4] = [1, 2, 3, 4];
 
-/// For one operation, on average; an operation is a few ms on two busy cores.
+/// The average time allowed for one operation. An operation takes a few ms on two busy cores.
 const FSX_OPERATION: Duration = Duration::from_millis(100);
 
-/// From one datanode's death to the next one's, and for how long it is away: long enough to be missed by every chunk
-/// that is open, and short enough that nothing is copied elsewhere for it.
+/// The interval between datanode kills, and the length of each outage. An outage is long enough to affect every open
+/// chunk, and too short to start a repair.
 const KILL_EVERY: Duration = Duration::from_secs(5);
 const AWAY: Duration = Duration::from_secs(2);
 
-/// For every replica of what was written meanwhile to be whole again.
+/// The deadline for repairing all replicas of the data that was written during the kills.
 const HEALING: Duration = Duration::from_secs(180);
 
-/// Not in longer runs: once in 65,536 times this fsx asks for no bytes, which every file system refuses, and then it
-/// ends and says that the call is not supported (seed 4 at operation 27,713, on ext4 as well).
+/// Longer runs omit this operation. Once in 65,536 calls, this version of fsx allocates zero bytes, which every file
+/// system refuses. It then exits and reports the call as unsupported (seed 4 at operation 27,713, also on ext4).
 const POSIX_FALLOCATE: u32 = 5;
 
-/// Holes are made in what was written before and filled again.
+/// fsx punches holes in written data, and fills them again.
 const PUNCH_HOLE: u32 = 5;
 
-/// Within the file: what is copied shares its extents with the original until one of them is written.
+/// fsx copies within the file. The copy shares its extents with the original until one of them is written.
 const COPY_FILE_RANGE: u32 = 5;
 
-/// On one file for each seed, all at the same time: reads, writes, maps, truncations, allocations, syncs, reopening.
+/// Runs fsx concurrently for each seed, on one file each: reads, writes, mappings, truncations, allocations, syncs and
+/// reopening.
 pub fn fsx(place: &Place) -> Result<String> {
     let (operations, kill_datanodes) = (place.options.fsx_operations, place.options.kill_datanodes);
     let program = FSX.program()?;
@@ -65,7 +67,7 @@ pub fn fsx(place: &Place) -> Result<String> {
         true => kill_in_turn(place.cluster, &mut running),
         false => Ok(0),
     };
-    // All of them are waited for, whatever the first one says.
+    // Wait for all of them, even if the first one fails.
     let ended: Vec<Result<String>> = running.into_iter().map(Running::finish).collect();
     for said in ended {
         let said = said?;
@@ -81,8 +83,8 @@ pub fn fsx(place: &Place) -> Result<String> {
     Ok(said)
 }
 
-/// SIGKILL to one datanode after the other, of which never more than one is away, until every program has ended.
-/// Returns how many were killed.
+/// Kills the datanodes in turn, with at most one down at a time, until every program has ended. Returns the number of
+/// kills.
 fn kill_in_turn(cluster: &Cluster, running: &mut [Running]) -> Result<usize> {
     let mut wait = |time: Duration| -> Result<bool> {
         let end = Instant::now() + time;
@@ -108,7 +110,7 @@ fn kill_in_turn(cluster: &Cluster, running: &mut [Running]) -> Result<usize> {
     }
 }
 
-/// What pjdfstest does not try here, by a part of the names, and why. Anything else that it skips is an error.
+/// The tests that pjdfstest skips here, each as a part of its name and a reason. Any other skipped test is an error.
 const SKIPPED: [(&str, &str); 2] = [
     ("link::link_count_max", "pathconf of a FUSE mount does not tell how many names a file may have"),
     (
@@ -120,14 +122,14 @@ const SKIPPED: [(&str, &str); 2] = [
 /// Tests that remount as read-only.
 const REMOUNTING: &str = "erofs";
 
-/// It takes a minute and a half on two cores that have nothing else to do.
+/// pjdfstest takes a minute and a half on two idle cores.
 const PJDFSTEST_DEADLINE: Duration = Duration::from_secs(900);
 
 pub fn pjdfstest(place: &Place) -> Result<String> {
     run_pjdfstest(place, "pjdfstest")
 }
 
-/// The same without a majority to spare: what is promised does not depend on it.
+/// Runs pjdfstest with a bare majority of the namenodes, which must not weaken any guarantee.
 pub fn pjdfstest_with_a_namenode_down(place: &Place) -> Result<String> {
     let leader = place.cluster.leader(Duration::from_secs(30))?;
     place.cluster.kill(&leader)?;
@@ -143,8 +145,8 @@ fn run_pjdfstest(place: &Place, log: &str) -> Result<String> {
     let run_part = |part: Option<&str>| -> Result<(String, String)> {
         let log = format!("{log}{}", part.map(|part| format!("-{part}")).unwrap_or_default());
         let config = place.local.join(format!("{log}.toml"));
-        // Two users of every Debian. Times are nanoseconds apart, and the longest pause between two calls is what
-        // counts.
+        // Every Debian system has these two users. Timestamps have nanosecond resolution, so only the longest pause
+        // between two calls matters.
         let text = format!(
             "features = {{ posix_fallocate = {{}}, utime_now = {{}}, utimensat = {{}}, rename_ctime = {{}}, \
              secondary_fs = \"{}\" }}\n\

@@ -67,7 +67,7 @@ pub fn is_measured(name: &str) -> bool {
 }
 
 pub struct Bed {
-    /// Before the cluster, so that they are dropped first.
+    /// Declared before the cluster, so that they are dropped first.
     gateways: [(Server, ReservedPort); 2],
     pub cluster: Cluster,
     /// The working directory of commands.

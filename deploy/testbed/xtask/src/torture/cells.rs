@@ -1,4 +1,4 @@
-//! The matrix: one row a cell, one function each.
+//! The fault matrix, with one row and one function for each cell.
 
 mod changes;
 mod clients;
@@ -26,9 +26,9 @@ use super::run::Run;
 pub struct Cell {
     pub name: &'static str,
     pub text: &'static str,
-    /// As many as the matrix asks for.
+    /// The number of rounds that the matrix specifies.
     pub rounds: u64,
-    /// In a run at random, where many cells take turns, and in `cargo xtask test --long`.
+    /// The number of rounds in a random run, where many cells take turns, and in `cargo xtask test --long`.
     pub few_rounds: u64,
     pub run: fn(&mut Run) -> Result<()>,
 }

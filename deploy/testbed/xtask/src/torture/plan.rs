@@ -1,6 +1,6 @@
-//! Which fault comes when. Pure: the same seed gives the same plan, so that a printed seed repeats a run.
+//! The schedule of faults. A plan depends only on its seed, so a printed seed repeats a run.
 //!
-//! A plan speaks of the leader and of followers rather than of names: who leads when its turn comes is not known here.
+//! A plan refers to the leader and the followers by role, because it cannot know which namenode will lead at each turn.
 
 mod changes;
 mod partitions;
@@ -13,24 +13,24 @@ use dfs_cluster::fault::calls::Calls;
 pub use changes::{Change, PlannedCut};
 pub use partitions::Partition;
 
-/// Who is meant.
+/// The node that a fault affects.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Target {
     /// The namenode that leads at the time.
     Leader,
-    /// The n-th of those that do not.
+    /// The n-th follower.
     Follower(usize),
     Node(String),
     /// The namenode that is about to join; only the cell that adds it knows its name.
     Newcomer,
 }
 
-/// A fault, and for how much work or time it waits.
+/// A fault, with the work that precedes it and its duration.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Turn {
-    /// Steps that the workload has acknowledged since the turn before.
+    /// The number of acknowledged steps to wait for after the previous turn.
     pub after_steps: u64,
-    /// How long the fault stays, where it does not end by itself.
+    /// How long the fault lasts, unless it ends by itself.
     pub hold_ms: u64,
     pub fault: Planned,
 }
@@ -38,7 +38,7 @@ pub struct Turn {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Planned {
     Kill(Target),
-    /// Of these nodes; of the machines with the mounts as well, if `mounts`.
+    /// A power cut of these nodes. With `mounts`, it includes the machines of the mounts.
     PowerCut {
         nodes: Vec<String>,
         mounts: bool,
@@ -48,7 +48,7 @@ pub enum Planned {
         nodes: Vec<String>,
         power_cut: bool,
     },
-    /// Processes of different roles that die at calls of their own, while the cluster has something to do.
+    /// Processes of different roles die, each at its own system call, during the cluster's background work.
     Crashes {
         points: Vec<CrashPoint>,
         during: During,
@@ -66,53 +66,53 @@ pub enum Planned {
     Pause(Target),
     FullDisk(Vec<Target>),
     Partition(Partition),
-    /// Of all packets, on the way to anybody.
+    /// Drops a share of all packets, whatever their destination.
     Loss {
         percent: u64,
     },
-    /// Namenodes start without what they had on their disks. Meanwhile one of the others is `away`: who remembers them
-    /// is one less.
+    /// Namenodes start without their former data. With `away`, one of the others is down meanwhile, so one namenode
+    /// fewer knows them.
     Forgotten {
         targets: Vec<Target>,
         disk: Disk,
         away: bool,
     },
-    /// A wall clock that runs on from elsewhere.
+    /// A wall clock jumps, and keeps running from there.
     ClockJump {
         target: Target,
         seconds: i64,
     },
-    /// A wall clock that runs at so many percent of the true rate.
+    /// A wall clock runs at `percent` of the true rate.
     ClockRate {
         target: Target,
         percent: u64,
     },
-    /// Monotonic clocks that stand elsewhere than everybody else's.
+    /// A node's monotonic clocks are offset from those of all others.
     ClocksAhead {
         target: Target,
         seconds: u64,
     },
-    /// Each node gets another version of the program in this order, and the first one back in the other.
+    /// The nodes switch to another version of the program in one order, and switch back in the other.
     Versions {
         there: Vec<String>,
         back: Vec<String>,
     },
-    /// Everybody is sent so many datagrams a second by strangers.
+    /// Peers without a certificate send the nodes `per_second` datagrams per second.
     Strangers {
         per_second: u64,
     },
-    /// What an operator does while nodes are killed, one after the other.
+    /// An administrative change while nodes are killed one after the other.
     Change {
         change: Change,
         kills: Vec<Target>,
     },
-    /// What an operator does while links are cut: one cut for each order, but for one that is taken back under the
-    /// same.
+    /// An administrative change while links are cut. Each command has its own cut, except that a cancellation shares
+    /// the cut of the command that it cancels.
     PartitionedChange {
         change: Change,
         cuts: Vec<PlannedCut>,
     },
-    /// A datanode is emptied and gets its share again; meanwhile nodes are killed, one after the other.
+    /// A datanode is emptied and rebalanced, while nodes are killed one after the other.
     Rebalance {
         emptied: String,
         kills: Vec<Target>,
@@ -127,15 +127,15 @@ pub struct CrashPoint {
     pub k: u64,
 }
 
-/// What a cluster does beside serving. Deleting is always part of that.
+/// The cluster's background work. It always includes deletion.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum During {
     Serving,
     Snapshots,
     Scrub,
-    /// What lives in mostly dead chunks is put together in new ones.
+    /// Compaction copies the live data of mostly dead chunks into new ones.
     Compaction,
-    /// This datanode is dead, and what it had is copied from others.
+    /// This datanode is dead, and repair copies its chunks from the others.
     Repair(String),
     /// This datanode is emptied, and filled again.
     Decommission(String),
@@ -153,7 +153,7 @@ impl During {
         }
     }
 
-    /// A datanode that is not there for anything else.
+    /// The datanode that this work occupies, which no other fault may use.
     fn takes(&self) -> Option<&String> {
         match self {
             During::Repair(node) | During::Decommission(node) => Some(node),
@@ -162,13 +162,13 @@ impl During {
     }
 }
 
-/// Turns of crashes in a row during which the cluster does the same.
+/// The number of consecutive crash turns that have the same background work.
 pub const CRASHES_BETWEEN_CHECKS: usize = 40;
 
-/// The mount that dies of crashes: what is checked is written on the other one.
+/// The mount that crashes. The data that is checked is written on the other one.
 pub const CRASHING_MOUNT: &str = "m2";
 
-/// What is found on a disk that should hold a namenode's data.
+/// What a namenode finds on its disk in place of its data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Disk {
     /// Nothing.
@@ -177,7 +177,7 @@ pub enum Disk {
     Old,
 }
 
-/// The nodes that there are to choose from.
+/// The nodes that a plan can choose from.
 #[derive(Clone, Copy, Debug)]
 pub struct Shape {
     pub namenodes: usize,
@@ -205,14 +205,14 @@ impl Shape {
     }
 }
 
-/// What a cell's plan is made of.
+/// The kind of fault in a cell's plan.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     Kills,
     LeaderKills,
     DatanodeKills,
     PowerCutsOfAll,
-    /// And of the clients, every time.
+    /// Every power cut includes the clients.
     PowerCutsOfEverybody,
     PowerCuts,
     TornWrites,
@@ -222,7 +222,7 @@ pub enum Kind {
     LeaderPauses,
     FullDisks,
     Partitions,
-    /// Of the same shapes, each for longer than any lease or deadline.
+    /// Partitions of the same shapes, each longer than any lease or deadline.
     LongPartitions,
     Losses,
     ForgottenNamenodes,
@@ -238,10 +238,10 @@ pub enum Kind {
 /// How long a long partition lasts.
 const LONG_MS: u64 = 300_000;
 
-/// Seconds of a day.
+/// The seconds in a day.
 const DAY_S: i64 = 86_400;
 
-/// A plan of so many turns.
+/// Makes a plan with `turns` turns.
 pub fn plan(kind: Kind, seed: u64, turns: u64, shape: Shape) -> Vec<Turn> {
     let mut dice = Dice::apart(seed, &format!("{kind:?}"));
     (0..turns).map(|turn| draw(kind, turn, shape, &mut dice)).collect()
@@ -262,12 +262,12 @@ fn draw(kind: Kind, turn: u64, shape: Shape, dice: &mut Dice) -> Turn {
         }
         Kind::CrashPoints => crashes(turn, shape, dice),
         Kind::FailingSyncs => {
-            // Leader, follower and datanode in turn, each once and for ever.
+            // The leader, a follower and a datanode take turns, each with a single failure and with a permanent one.
             let for_ever = turn / 3 % 2 == 1;
             Planned::SyncFails { target: role(turn, shape, dice), nth: dice.between(1, 8), for_ever }
         }
         Kind::SlowSyncs => {
-            // A slow leader is not among them: it would be slow for everybody.
+            // The leader is left out, because a slow leader would slow down every client.
             let target = match turn % 2 {
                 0 => Target::Node(dice.pick(&shape.datanodes()).clone()),
                 _ => Target::Follower(dice.between(0, shape.namenodes as u64 - 2) as usize),
@@ -279,7 +279,7 @@ fn draw(kind: Kind, turn: u64, shape: Shape, dice: &mut Dice) -> Turn {
             return Turn { after_steps, hold_ms, fault: Planned::Pause(Target::Leader) };
         }
         Kind::Partitions => {
-            // Shorter than a lease: whoever is cut off longer has lost its session, and is told so.
+            // The cut is shorter than a lease. A client that is cut off for longer loses its session and gets an error.
             let hold_ms = dice.between(2000, 10_000);
             return Turn {
                 after_steps,
@@ -297,7 +297,7 @@ fn draw(kind: Kind, turn: u64, shape: Shape, dice: &mut Dice) -> Turn {
         Kind::Losses => Planned::Loss { percent: [5, 20, 50][(turn % 3) as usize] },
         Kind::ForgottenNamenodes => {
             let one = vec![any_namenode(shape, dice)];
-            // Two of three, so that no majority knows what there was.
+            // Two of three namenodes lose their data, so no majority knows the earlier state.
             let two = vec![Target::Leader, Target::Follower(dice.between(0, shape.namenodes as u64 - 2) as usize)];
             let (targets, disk, away) = match turn % 7 {
                 0 => (one, Disk::Empty, false),
@@ -314,7 +314,7 @@ fn draw(kind: Kind, turn: u64, shape: Shape, dice: &mut Dice) -> Turn {
         Kind::PartitionedChanges => changes::under_partitions(turn, shape, dice),
         Kind::Rebalances => changes::rebalanced_under_kills(turn, shape, dice),
         Kind::Strangers => {
-            // A minute of ten; half of all datagrams make a node use its keys.
+            // Each turn is one minute out of ten. Half of all datagrams make a node use its keys.
             let fault = Planned::Strangers { per_second: *dice.pick(&[200, 500, 1000]) };
             return Turn { after_steps, hold_ms: 60_000, fault };
         }
@@ -331,7 +331,7 @@ fn draw(kind: Kind, turn: u64, shape: Shape, dice: &mut Dice) -> Turn {
             return Turn { after_steps, hold_ms, fault };
         }
         Kind::ClockRates => {
-            // Slower, faster, and much faster than any clock that is out of order.
+            // The rates are slower, faster, and much faster than any real faulty clock.
             let percent = *dice.pick(&[50, 150, 1000]);
             let target = match turn % 3 {
                 0 => Target::Leader,
@@ -364,7 +364,7 @@ fn any_namenode(shape: Shape, dice: &mut Dice) -> Target {
     }
 }
 
-/// Leader, follower, datanode, and again.
+/// Cycles through the leader, a follower and a datanode.
 fn role(turn: u64, shape: Shape, dice: &mut Dice) -> Target {
     match turn % 3 {
         0 => Target::Leader,
@@ -373,7 +373,7 @@ fn role(turn: u64, shape: Shape, dice: &mut Dice) -> Target {
     }
 }
 
-/// A namenode, a datanode and a mount. More than one of a kind at once is no promise.
+/// Plans the crashes of a namenode, a datanode and a mount. The guarantee covers only one of each kind at a time.
 fn crashes(turn: u64, shape: Shape, dice: &mut Dice) -> Planned {
     let part = turn / CRASHES_BETWEEN_CHECKS as u64;
     let nodes = shape.datanodes();
@@ -393,15 +393,16 @@ fn crashes(turn: u64, shape: Shape, dice: &mut Dice) -> Planned {
     let others: Vec<String> = nodes.iter().filter(|node| during.takes() != Some(*node)).cloned().collect();
     let datanode = Target::Node(dice.pick(&others).clone());
     let mount = Target::Node(CRASHING_MOUNT.to_owned());
-    // Calls on names are seldom reached in time.
+    // A process rarely reaches a call on names before the deadline.
     let on_disks = |dice: &mut Dice| if dice.one_in(6) { Calls::Names } else { *dice.pick(&Calls::OF_BYTES) };
     let points = [(namenode, on_disks(dice)), (datanode, on_disks(dice)), (mount, Calls::Send)];
     let point = |(target, calls)| CrashPoint { target, calls, k: dice.between(1, most(calls)) };
     Planned::Crashes { points: points.into_iter().map(point).collect(), during }
 }
 
-/// Calls are counted for each thread, from a moment that is random already: so many come within a second. Calls
-/// on names are few, when chunks and database files come and go.
+/// The highest call number for a crash point, which a thread reaches within a second. Counting is per thread, and
+/// starts at a moment that is already random. Calls on names are rare, because they occur only when chunks and database
+/// files are created or removed.
 fn most(calls: Calls) -> u64 {
     match calls {
         Calls::Write => 40,
@@ -515,7 +516,7 @@ mod tests {
         for kind in KINDS {
             assert_eq!(plan(kind, 7, 50, SHAPE), plan(kind, 7, 50, SHAPE));
             assert_ne!(plan(kind, 7, 50, SHAPE), plan(kind, 8, 50, SHAPE), "{kind:?}");
-            // More rounds go on where fewer ended.
+            // A longer plan begins with the shorter one.
             assert_eq!(plan(kind, 7, 50, SHAPE)[..10], plan(kind, 7, 10, SHAPE));
         }
     }
@@ -533,7 +534,8 @@ mod tests {
             }
         }
         let nodes: Vec<_> = seen.iter().filter(|(target, ..)| target != CRASHING_MOUNT).collect();
-        // Leader and followers, each in all that is done; four datanodes, less the one that is away twice.
+        // The targets are the leader and the followers during every kind of work, and four datanodes, less the one that
+        // is down during two kinds.
         assert!(nodes.len() > 60, "{nodes:?}");
         let mounts = seen.iter().filter(|(target, calls, _)| target == CRASHING_MOUNT && *calls == Calls::Send).count();
         assert_eq!(mounts, 5);

@@ -1,4 +1,4 @@
-//! What a cell of the matrix works with: a cluster of its own, a verdict, and a place to say what was done.
+//! The context of a cell: its own cluster, a verdict, and a record of what it did.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,28 +13,29 @@ use dfs_cluster::{AtRest, Cluster, Invariant, Ledger, LedgerReport, OnError, Ver
 use super::Setup;
 use super::plan::{Shape, Target, Turn};
 
-/// Far more than anything takes on a crowded machine; passing it means "never".
+/// Far longer than any step takes on a busy machine. A wait that exceeds it is treated as a hang.
 pub const DEADLINE: Duration = Duration::from_secs(120);
 
-/// For each node: mkfs.xfs refuses less than 300 MiB.
+/// The file system of each node. mkfs.xfs refuses less than 300 MiB.
 const FILE_SYSTEM: &str = "xfs:400M";
 const LARGE_FILE_SYSTEM: &str = "xfs:8G";
 
 pub const SHAPE: Shape = Shape { namenodes: 3, datanodes: 4 };
 
-/// Processes that write at the same time.
+/// The number of concurrent writers.
 const WRITERS: usize = 4;
 
-/// The mount that is written through, and the one by which is looked what is there.
+/// The mount for writing, and the mount for checking.
 const MOUNTS: [&str; 2] = ["m1", "m2"];
 
 pub struct Run {
     pub program: PathBuf,
-    /// Another version of it.
+    /// Another version of the program.
     pub other_program: Option<PathBuf>,
-    /// Of every cluster, but for the mounts of a fixture, whose first one stands in it.
+    /// The setup of every cluster. A fixture's mounts are the exception, because the fixture stores the options of its
+    /// first mount.
     pub setup: Setup,
-    /// Empty, and for this cell alone.
+    /// An empty directory that only this cell uses.
     pub dir: PathBuf,
     pub seed: u64,
     pub rounds: u64,
@@ -49,7 +50,7 @@ pub struct Done {
     pub rounds: u64,
     /// Steps of the ledger that were acknowledged.
     pub acknowledged: u64,
-    /// What there is to say beyond counts.
+    /// Further results, besides the counts.
     pub figures: Vec<String>,
 }
 
@@ -60,22 +61,22 @@ pub struct Bed {
 }
 
 impl Run {
-    /// With a file system of its own for each node. `extra` are further arguments of `dfs up`.
+    /// Starts a cluster in which each node has its own file system. `extra` are further arguments of `dfs up`.
     pub fn bed(&self, name: &str, extra: &[&str]) -> Result<Bed> {
         self.bed_with(name, &[&["--fs", FILE_SYSTEM], extra].concat())
     }
 
-    /// As `bed`, with more room than the work of an hour takes. The images are sparse.
+    /// Like `bed`, with more space than an hour of work needs. The images are sparse.
     pub fn roomy_bed(&self, name: &str, extra: &[&str]) -> Result<Bed> {
         self.bed_with(name, &[&["--fs", LARGE_FILE_SYSTEM], extra].concat())
     }
 
-    /// As `bed`, with plain folders: for faults that no disk has a part in. It is up sooner.
+    /// Like `bed`, with plain folders, for faults that do not involve disks. It starts faster.
     pub fn plain_bed(&self, name: &str, extra: &[&str]) -> Result<Bed> {
         self.bed_with(name, extra)
     }
 
-    /// As `plain_bed`, with what an earlier state of the program has left, served by one version of it.
+    /// Like `plain_bed`, with the data of a fixture, and with `program` serving it.
     pub fn bed_of(&self, name: &str, fixture: &Fixture, program: &Path) -> Result<Bed> {
         let dir = self.dir.join(name);
         fs::create_dir_all(&dir)?;
@@ -84,7 +85,7 @@ impl Run {
         Ok(Bed { cluster, mounts })
     }
 
-    /// With further arguments of `dfs up`.
+    /// Starts a cluster with further arguments of `dfs up`.
     pub fn bed_with(&self, name: &str, extra: &[&str]) -> Result<Bed> {
         let dir = self.dir.join(name);
         fs::create_dir_all(&dir)?;
@@ -101,24 +102,25 @@ impl Run {
         Ok(Bed { cluster, mounts })
     }
 
-    /// A line about what has been done.
+    /// Prints a line about a step and its outcome.
     pub fn say(&self, number: u64, what: impl std::fmt::Display, outcome: impl std::fmt::Display) {
         let what = what.to_string();
         let what = if what.len() > 48 { format!("{}...", &what[..45]) } else { what };
         println!("  {number:>4}  {what:<48}  {outcome}");
     }
 
-    /// Ends a cell early: with Ctrl-C, or because something was found, since what follows would only repeat it.
+    /// Whether the cell should continue. It ends early on Ctrl-C, and after a violation, which later rounds would only
+    /// repeat.
     pub fn goes_on(&self) -> bool {
         !self.interrupted.load(Ordering::Relaxed) && self.verdict.is_clean()
     }
 
-    /// Records what the ledger says when the cluster has come to rest, and what is found there.
+    /// Waits until the cluster has settled, checks it and the ledger, and records the results.
     pub fn settle(&mut self, bed: &Bed, report: &LedgerReport) -> Result<AtRest> {
         self.done.acknowledged += report.steps;
         let at_rest = check_at_rest(&bed.cluster, DEADLINE, &mut self.verdict);
-        // Whatever is wrong with the cluster: by the mount that has not written it, and whose kernel therefore has no
-        // pages of it.
+        // Check the ledger even if the cluster's check has failed. Use the mount that did not write the files, because
+        // its kernel has not cached them.
         let lost = report.check(&bed.mounts[1].join(bed.ledger_folder(report)), &mut self.verdict);
         if lost > 0 {
             println!("        {lost} steps written behind are lost");
@@ -130,7 +132,7 @@ impl Run {
         })
     }
 
-    /// Errors that no application should have seen.
+    /// Records a violation if the applications have seen any errors.
     pub fn expect_no_errors<E: std::fmt::Debug>(&mut self, errors: &[E]) {
         self.verdict.fine(Invariant::CallsEnd, 1);
         if !errors.is_empty() {
@@ -150,13 +152,13 @@ impl Bed {
         report.dir().strip_prefix(&self.mounts[0]).unwrap_or(Path::new("")).to_owned()
     }
 
-    /// What was verified goes, so that disks do not fill and chunks are deleted as well.
+    /// Removes verified files, which keeps the disks from filling up and also exercises the deletion of chunks.
     pub fn clear(&self, name: &str) -> Result<()> {
         let path = self.mounts[0].join(name);
         fs::remove_dir_all(&path).with_context(|| format!("remove {}", path.display()))
     }
 
-    /// Who is meant by a plan, now.
+    /// Resolves a plan's target to the name of a current node.
     pub fn node(&self, target: &Target) -> Result<String> {
         match target {
             Target::Node(name) => Ok(name.clone()),
@@ -183,13 +185,13 @@ impl Bed {
         names
     }
 
-    /// Starts dead mounts again, and whatever else does not run.
+    /// Restarts dead mounts and all other stopped processes.
     pub fn start_all(&self) -> Result<()> {
         self.cluster.start_all()
     }
 }
 
-/// Waits for a condition. Its failure is a violation of the promise that calls and waits end.
+/// Waits for a condition. A timeout violates the guarantee that calls and waits end.
 pub fn wait(what: &str, deadline: Duration, mut done: impl FnMut() -> Result<bool>) -> Result<Duration> {
     let begun = Instant::now();
     while !done()? {
@@ -201,7 +203,7 @@ pub fn wait(what: &str, deadline: Duration, mut done: impl FnMut() -> Result<boo
     Ok(begun.elapsed())
 }
 
-/// The time that so many of a thousand did not exceed.
+/// The duration at this quantile, in thousandths.
 pub fn within(times: &mut [Duration], thousandths: usize) -> Duration {
     times.sort_unstable();
     let last = times.len().saturating_sub(1);

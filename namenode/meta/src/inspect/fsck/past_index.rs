@@ -1,4 +1,4 @@
-//! The index of past rows lists each row of the snapshots that it covers exactly once.
+//! The index of pre-images lists each row of the snapshots that it covers exactly once.
 
 use super::{Findings, tally};
 use crate::machine::past::index::NAMELESS;

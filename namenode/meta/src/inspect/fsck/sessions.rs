@@ -1,4 +1,4 @@
-//! Sessions and what hangs on them.
+//! Checks sessions, and the rows that belong to them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -37,7 +37,7 @@ pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> 
     })
 }
 
-/// Reserved numbers belong to a session that lives, were given out once, and no inode has them.
+/// Reserved inode numbers belong to a live session, were reserved only once, and are not in use.
 fn check_reserved(
     view: &dyn View,
     sessions: &BTreeMap<SessionId, SessionRow>,
@@ -63,7 +63,7 @@ fn check_reserved(
     })
 }
 
-/// A journal is of a file, and no two have one chunk. If that is open it is so for the session that keeps the journal.
+/// Each journal belongs to a file, and no two share a chunk. An open chunk belongs to the journal's session.
 fn check_journals(view: &dyn View, found: &mut Findings) -> Result<(), Fault> {
     let mut chunks = BTreeSet::new();
     for (inode, JournalRow { session, chunk }) in rows::journals(view)? {

@@ -33,7 +33,7 @@ fn filled() -> (Rig, InodeId, ChunkId) {
     (rig, file, chunk)
 }
 
-/// An owner's claim to all of a file.
+/// An owner's claim on a whole file.
 fn claim(number: u64) -> LockClaim {
     let owner = LockOwner { space: LockSpace::Range, number };
     LockClaim { owner, range: LockRange::ALL, mode: LockMode::Exclusive, process: 1 }
@@ -94,7 +94,7 @@ fn files_with_bytes_behind_a_lost_end_are_named_with_how_many() {
     assert_eq!((lost.kind, lost.inode, lost.path.as_deref()), (ProblemKind::Lost, Some(file), Some("/dir/file")));
     assert!(lost.text.starts_with("30 bytes"), "{}", lost.text);
     assert!(cut(&mut rig, 0).problems[0].text.starts_with("100 bytes"));
-    // Cut off or deleted, and nothing is left of it.
+    // Once the file is truncated or deleted, no trace of the loss remains.
     let set = dfs_proto::SetAttr { size_bytes: Some(0), ..dfs_proto::SetAttr::default() };
     rig.set_attr(file, set).unwrap();
     let report = everything(&rig, &|_| true);
@@ -130,7 +130,7 @@ fn change<R: Row>(rig: &mut Rig, key: Key<R>, row: Option<&R>) {
     rig.state.write(vec![Change { table: R::TABLE, key: key.into_bytes(), value }]);
 }
 
-/// Puts damage into one table and says whether the recount finds it.
+/// Damages one table, and returns whether `fsck` finds it.
 fn finds(damage: impl FnOnce(&mut Rig, InodeId, ChunkId)) -> bool {
     let (mut rig, file, chunk) = filled();
     damage(&mut rig, file, chunk);

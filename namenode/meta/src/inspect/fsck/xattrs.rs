@@ -1,4 +1,5 @@
-//! Extended attributes: of inodes that exist, of kinds that these tell of, within their limits, ACLs valid.
+//! Extended attributes belong to existing inodes, match the kinds in their rows and stay within their limits, and ACLs
+//! are valid.
 
 use dfs_proto::{InodeId, XattrKinds};
 

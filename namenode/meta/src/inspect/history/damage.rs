@@ -56,8 +56,8 @@ fn is_unreadable(view: &dyn View, inode: InodeId, known: Known<'_>) -> Result<bo
     Ok(false)
 }
 
-/// The answer to `DiagnoseRequest::SnapshotPaths`, for as many of the first chunks as fit a reply. If snapshots keep data in
-/// any of them, it reads the past extents once.
+/// The answer to `DiagnoseRequest::SnapshotPaths`, for as many of the first chunks as fit a reply. If snapshots keep
+/// data in any of them, it reads the pre-images of the extents once.
 pub fn snapshot_paths(view: &dyn View, chunks: &[ChunkId]) -> Result<Vec<Option<Vec<u8>>>, Fault> {
     let (mut wanted, mut found) = (BTreeSet::new(), BTreeMap::new());
     for &chunk in chunks {
@@ -85,7 +85,7 @@ pub fn snapshot_paths(view: &dyn View, chunks: &[ChunkId]) -> Result<Vec<Option<
     Ok(chunks.iter().map(|chunk| found.get(chunk).cloned()).take_while(fits).collect())
 }
 
-/// The path of a past extent's file in the newest snapshot that reads the extent.
+/// The path of the file to which an extent's pre-image belongs, in the newest snapshot that reads the extent.
 fn newest_use(
     view: &dyn View,
     snapshots: &[(SnapshotId, SnapshotRow)],

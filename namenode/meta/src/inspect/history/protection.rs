@@ -21,7 +21,7 @@ use crate::state::rows::protection::{
 use crate::state::rows::{self, Content, InodeRow, KeyStartRow};
 use crate::state::view::{Fault, View};
 
-/// With all their holds, so many snapshots fill a third of a reply.
+/// With all their holds, this many snapshots fill a third of a reply.
 const PAGE: usize = if cfg!(test) { 3 } else { 256 };
 
 /// Keeps the permissions of closed parents within one reply.

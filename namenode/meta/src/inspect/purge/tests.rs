@@ -14,7 +14,7 @@ fn rig(keep_s: u64) -> Rig {
     rig
 }
 
-/// The names that are due so many seconds from now, as they were before they were removed.
+/// The original names of the entries that are due `secs` from now.
 fn due_in(rig: &Rig, secs: i64, reached: &mut Reached) -> Vec<String> {
     let now = Timestamp { secs: rig.now().secs + secs, nanos: 0 };
     let called =

@@ -1,4 +1,4 @@
-//! Where bytes are, with the capabilities to reach them.
+//! Locates file data, and signs the capabilities to access it.
 
 use std::ops::Range;
 
@@ -17,15 +17,15 @@ use crate::machine::{secrets, tree};
 use crate::state::rows::{self, ChunkFileRow, ChunkRow, ChunkState, Content, InodeRow};
 use crate::state::view::{Fault, View};
 
-/// Long enough for a slow reader to finish what it located, short enough that a client whose access
-/// ended does not read on for long. A client renews by asking again.
+/// Long enough for a slow reader to finish what it has located, and short enough that a client cannot read for long
+/// after losing access. A client renews a capability by asking again.
 const CAPABILITY_SECS: i64 = 600;
 
-/// As many chunks in one question as extents in one answer.
+/// A query may name as many chunks as an answer may have extents.
 const CHUNKS_MAX: usize = LOCATE_EXTENTS_MAX as usize;
 
-/// Puts append capabilities for the session's open chunks into a `Chunks` reply, and orders replicas.
-/// The leader calls it on every reply it sends, also on one that was remembered.
+/// Puts append capabilities for the session's open chunks into a `Chunks` reply, and orders the replicas. The leader
+/// calls it on every reply that it sends, including stored ones.
 pub fn sign_reply(
     view: &dyn View,
     asker: &Asker<'_>,
@@ -62,7 +62,7 @@ pub(super) fn require_grant(view: &dyn View, asker: &Asker<'_>, inode: InodeId, 
     grant.check(&keys, inode, asker.session, false).map_err(|refusal| forbidden_grant(inode, refusal).into())
 }
 
-/// `locate` for somebody who may read the file.
+/// As `locate`, for a caller that is known to be allowed to read the file.
 pub(super) fn locate_granted(
     view: &dyn View,
     asker: &Asker<'_>,
@@ -77,8 +77,8 @@ pub(super) fn locate_granted(
     map.map(Answer::Map).ok_or_else(|| refuse(ErrorKind::InvalidArgument, "not a regular file"))
 }
 
-/// What whoever has just opened the file to read it would ask next: where its front is, and of a small file all of it.
-/// `None` of what is no regular file.
+/// What a reader would ask for right after opening the file: the location of its beginning, or of all of a small file.
+/// `None` unless it is a regular file.
 pub(super) fn front(
     view: &dyn View,
     asker: &Asker<'_>,
@@ -149,8 +149,8 @@ fn ranges_of(extents: &[Extent]) -> Vec<(ChunkId, Range<u32>)> {
     ranges
 }
 
-/// Chunks by id, for a client that knows them from an earlier answer. It gets only those that it may
-/// have: its own open ones, and with a grant to read those that the file uses. Others are left out.
+/// Locates chunks by ID, for a client that knows them from an earlier answer. It gets only its own open chunks and,
+/// with a read grant, those that the file uses. Others are left out.
 pub(super) fn locate_chunks(
     view: &dyn View,
     asker: &Asker<'_>,
@@ -182,7 +182,7 @@ pub(super) fn locate_chunks(
     Ok(Answer::Chunks(found))
 }
 
-/// Chunks by id, for somebody who may read all of them.
+/// Locates chunks by ID, for a caller that may read all of them.
 pub(super) fn chunks(
     view: &dyn View,
     asker: &Asker<'_>,
@@ -235,7 +235,7 @@ fn sign(key: &CapabilityKey, asker: &Asker<'_>, chunk: ChunkId, access: Access) 
     Capability::sign(key, chunk, access, asker.holder, expires)
 }
 
-/// The order in which to try nodes. The sort is stable: within a rank the chain's order stays.
+/// The order in which to try datanodes. The sort is stable, so equal ranks keep the order of the write chain.
 fn rank(liveness: Liveness) -> u8 {
     match liveness {
         Liveness::Live => 0,

@@ -1,5 +1,4 @@
-//! The same questions about the tree as it was: answered from the rows of then, with numbers that say in which snapshot an
-//! inode is looked at.
+//! Answers queries about a snapshot from its rows. The inode numbers in the answers identify the snapshot.
 
 pub(crate) mod listing;
 
@@ -19,7 +18,7 @@ use crate::machine::tx::{Failure, refuse};
 use crate::state::rows;
 use crate::state::view::{Fault, View};
 
-/// `/.snapshots`, of which no listing tells; `None` for other names, and until the first snapshot is taken.
+/// Looks up `/.snapshots`, which no listing shows. `None` for other names, and until the first snapshot is taken.
 pub(super) fn directory(view: &dyn View, parent: InodeId, name: &Name) -> Result<Option<Answer>, Failure> {
     if parent != InodeId::ROOT || name.as_bytes() != SnapshotId::DIRECTORY.as_bytes() {
         return Ok(None);
@@ -28,7 +27,7 @@ pub(super) fn directory(view: &dyn View, parent: InodeId, name: &Name) -> Result
     Ok(Some(Answer::Attr(tree::live_inode(view, row.directory)?.attr(row.directory))))
 }
 
-/// Answers a question about an inode in a snapshot.
+/// Answers a query about an inode in a snapshot.
 pub(super) fn answer(
     view: &dyn View,
     asker: &Asker<'_>,
@@ -109,7 +108,7 @@ fn unchanging() -> Failure {
     refuse(ErrorKind::ReadOnly, "snapshots are read-only")
 }
 
-/// Gives inodes in answers the numbers under which they are seen in the snapshot.
+/// Translates the inode numbers in answers into those of the snapshot.
 struct Seen<'v> {
     view: &'v dyn View,
     snapshot: SnapshotId,
@@ -143,7 +142,7 @@ impl Seen<'_> {
         Ok(Answer::Page(DirPage { parent, entries, end }))
     }
 
-    /// With a grant for the file as it was, and not for what it is now.
+    /// The grant covers the file in the snapshot, not the current file.
     fn opened(&self, asker: &Asker<'_>, opened: OpenedFile) -> Result<OpenedFile, Failure> {
         let keys = rows::capability_keys(self.view)?;
         let attr = self.attr(opened.attr);

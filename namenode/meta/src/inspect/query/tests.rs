@@ -32,7 +32,7 @@ fn names_are_found_by_those_who_may_search() {
     rig.chmod(dir, 0o744).unwrap();
     rig.become_user(5, 5);
     assert_eq!(kind_of(rig.lookup(dir, "f")), Some(ErrorKind::AccessDenied));
-    // Reading the names is allowed, and tells nothing of what is behind them.
+    // The caller may read the names, but gets no attributes.
     let listed = page(&rig, dir, 0, 9, true).unwrap();
     assert_eq!((listed.entries.len(), listed.entries[0].attr.as_ref()), (1, None));
 }
@@ -66,7 +66,7 @@ fn opening_checks_permission_once_and_proves_it_with_a_grant() {
     let Ok(Answer::Opened(OpenedFile { grant, .. })) = open(&rig, true, false) else { panic!("not opened") };
     assert!(grant.read && !grant.write);
     assert_eq!(kind_of(rig.query(Query::Open { inode: ROOT, read: true, write: true })), Some(ErrorKind::IsADirectory));
-    // Taking the permission away does not take away what is open.
+    // Removing the permission does not affect a file that is already open.
     rig.become_root();
     rig.chmod(file, 0).unwrap();
     rig.become_user(5, 5);

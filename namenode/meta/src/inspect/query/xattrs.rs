@@ -1,4 +1,4 @@
-//! Extended attributes: one, and the names of all. Every query that shows an attribute reads it here.
+//! Reads and lists extended attributes. Every query that shows an attribute reads it here.
 
 use dfs_proto::msg::meta::Answer;
 use dfs_proto::trash::records::{REPORT_XATTR, Report};

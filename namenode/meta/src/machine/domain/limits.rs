@@ -37,7 +37,7 @@ pub(crate) enum Check {
 }
 
 impl Check {
-    /// `is_step` says that the operation is part of a sequence.
+    /// `is_step` says that the operation is part of a batch.
     pub fn of(op: &Op, is_step: bool, session: SessionId, is_restricted: bool) -> Check {
         let buffered = if is_restricted { Check::Overdraft(session) } else { Check::Never };
         match op {

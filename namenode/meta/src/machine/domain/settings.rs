@@ -18,16 +18,16 @@ use crate::state::rows::protection::ScheduleLockRow;
 use crate::state::rows::{self, PastRow};
 use crate::state::view::{Fault, Table, View};
 
-/// The settings of a directory's own. A past row holds them, in this encoding.
+/// A directory's own settings. A pre-image holds them in this encoding.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub(crate) struct Settings {
     pub quota: Quota,
     pub policy: Policy,
     pub schedule: Option<ScheduleRow>,
-    /// Empty unless the directory counts by owner. The past row then holds a `WithOwners`.
+    /// Empty unless the directory counts by owner. The pre-image then holds a `WithOwners`.
     #[serde(skip)]
     pub owners: Vec<(Subject, Quota)>,
-    /// The lock period of the schedule. With one, the past row holds a `WithLock`.
+    /// The lock period of the schedule. With one, the pre-image holds a `WithLock`.
     #[serde(skip)]
     pub lock: Option<ScheduleLock>,
 }

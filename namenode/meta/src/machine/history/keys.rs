@@ -13,7 +13,7 @@ use crate::machine::{junctions, links};
 use crate::state::rows::{self, Content, FIRST_COOKIE, FormerSubtreesRow, KeyRow};
 use crate::state::view::{Fault, View};
 
-/// Bounds a key's row. A key forgets its oldest directory after so many restores.
+/// Bounds a key's row. A key forgets its oldest directory after this many restores.
 const FORMER_MAX: usize = 1024;
 
 /// The keys whose directory is removed, by each directory that they have had.

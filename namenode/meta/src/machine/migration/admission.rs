@@ -31,7 +31,7 @@ impl Intent {
     /// No wildcard arm: a new operation needs a decision.
     pub fn of(op: &Op) -> Intent {
         match op {
-            // Each step of a sequence is admitted in its turn.
+            // Each step of a batch is admitted in its turn.
             Op::Sequence { .. }
             | Op::Release { .. }
             | Op::AllocateChunks { .. }
@@ -111,7 +111,7 @@ pub fn is_delegated_to(view: &dyn View, session: SessionId, file: InodeId) -> Re
     Ok(rows::delegation(view, file)? == Some(session))
 }
 
-/// Precedes every operation, including each step of a sequence. A change in a sealed tree succeeds, and ends the pause.
+/// Precedes every operation, including each step of a batch. A change in a sealed tree succeeds, and ends the pause.
 pub(crate) fn admit(tx: &mut Tx<'_>, op: &Op) -> Result<(), Failure> {
     let mut all = if tx.has_transactions { migrations(tx.view())? } else { Vec::new() };
     if all.is_empty() || Intent::of(op) == Intent::Harmless {

@@ -9,8 +9,8 @@ use crate::machine::rules;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows::{self, ChunkRow, ChunkState, NodeChunkRow, SessionChunkRow};
 
-/// `placement` has the leader's choice of nodes for each chunk. Fewer nodes than `replication` are
-/// allowed: repair brings the chunk to strength after it is sealed.
+/// `placement` has the leader's choice of datanodes for each chunk. It may have fewer than `replication`, because
+/// repair adds the missing replicas after the chunk is sealed.
 pub(crate) fn apply(
     tx: &mut Tx<'_>,
     client: &Client<'_>,
@@ -34,12 +34,12 @@ pub(crate) fn apply(
 }
 
 fn allocate(tx: &mut Tx<'_>, client: &Client<'_>, replication: u8, nodes: &[NodeId]) -> Result<ChunkLocation, Failure> {
-    // The leader chose among nodes in service; a change of duty may have come in between. One copy fewer is
-    // repaired after the seal; a chunk without any node cannot be.
+    // An admin state may have changed since the leader chose these datanodes. Repair can add a missing replica after
+    // the seal, but the chunk needs at least one datanode.
     let mut nodes = nodes.to_vec();
     let duties = rows::duties(tx.view())?;
     if nodes.iter().all(|node| duties.contains_key(node)) {
-        // This answer is remembered, and the client must not ask for it again and again.
+        // This refusal is stored, so it must not be of a kind that makes the client repeat the same request.
         let kind = if rules::hold(tx.view(), 1)? { ErrorKind::TooFewNodes } else { ErrorKind::Unavailable };
         return Err(refuse(kind, "the datanodes chosen for the chunk are no longer in service"));
     }

@@ -15,7 +15,7 @@ use crate::machine::{grants, hashes, past, rules, tree};
 use crate::state::rows::{self, ChunkState, Content, FileSpan, InodeRow};
 use crate::state::view::{Fault, View};
 
-/// Rows that are looked at for what a snapshot has of a range.
+/// The most rows that are examined to find a range's extents in a snapshot.
 const PAST_ROWS_MAX: usize = 8 * PIECE_EXTENTS_MAX;
 
 /// Where a range begins.
@@ -25,7 +25,7 @@ pub(crate) struct Place {
     pub offset: u64,
 }
 
-/// The leader has verified the grants: to read the source, to write the other.
+/// The leader has verified the grants to read the source and to write the destination.
 pub(crate) fn apply(
     tx: &mut Tx<'_>,
     client: &Client<'_>,
@@ -47,7 +47,8 @@ pub(crate) fn apply(
         Some((past, inode)) => {
             let past = past.at_most(PAST_ROWS_MAX);
             match find(&past, inode)? {
-                // All other commands wait meanwhile: the client copies some bytes, and asks for what is behind them.
+                // A longer scan would delay all other commands. The client copies some bytes instead, and then asks for
+                // the rest.
                 (len, _) if past.is_cut() => (len, (Vec::new(), source.offset)),
                 found => found,
             }
@@ -98,7 +99,7 @@ fn cloned_subtrees(view: &dyn View, source: Place, to: &Range<u64>) -> Result<Ve
     })
 }
 
-/// The source's extents in the range that may be shared, and up to where these are all.
+/// The source's extents in the range that may be shared, and the offset up to which that list is complete.
 fn shareable(
     view: &dyn View,
     session: SessionId,

@@ -1,6 +1,7 @@
-//! Commit: appended bytes become part of files, and chunks are sealed. All of it or nothing, but for
-//! files that have vanished meanwhile: they are passed over, so that deleting one file does not fail
-//! the writing of others that share its pack.
+//! Commit: makes appended bytes part of files, and seals chunks.
+//!
+//! A commit is atomic, except that it skips files that have been deleted. Deleting one file therefore does not fail the
+//! writes of others that share its chunk.
 
 use std::collections::BTreeSet;
 
@@ -36,7 +37,7 @@ pub(crate) fn apply(
         change.hashes = hashes.as_ref();
     }
     change_files(tx, client, &changes)?;
-    // Last, when it is known whether anything in the chunk lives.
+    // Seal last, when it is known whether the chunk has live bytes.
     for commit in chunk_commits.iter().filter(|commit| commit.seal) {
         let row = open_chunk(tx, client.session, commit.chunk)?;
         chunks::seal(tx, commit.chunk, row, commit.replicas.clone())?;
@@ -45,7 +46,7 @@ pub(crate) fn apply(
     Ok(OpReply::Committed { files })
 }
 
-/// What becomes of one file: as in a `FileCommit`.
+/// The change to one file. The fields are those of a `FileCommit`.
 pub(crate) struct FileChange<'a> {
     pub inode: InodeId,
     pub extents: &'a [Extent],
@@ -61,7 +62,7 @@ impl<'a> From<&'a FileCommit> for FileChange<'a> {
     }
 }
 
-/// Puts committed bytes of chunks that are open for this session into files. Those that have vanished are passed over.
+/// Adds committed bytes of this session's open chunks to files. Skips files that have been deleted.
 pub(crate) fn change_files(tx: &mut Tx<'_>, client: &Client<'_>, changes: &[FileChange<'_>]) -> Result<(), Failure> {
     let mut usage = Usage::default();
     for change in changes {
@@ -83,7 +84,7 @@ fn require_bounds(chunk_commits: &[ChunkCommit], file_commits: &[FileCommit]) ->
     Ok(())
 }
 
-/// Moves the committed length on.
+/// Advances the committed length.
 fn lengthen(tx: &mut Tx<'_>, session: SessionId, commit: &ChunkCommit) -> Result<(), Failure> {
     let mut row = open_chunk(tx, session, commit.chunk)?;
     let chunk = commit.chunk;
@@ -103,14 +104,15 @@ fn lengthen(tx: &mut Tx<'_>, session: SessionId, commit: &ChunkCommit) -> Result
     {
         return Err(refuse(ErrorKind::Malformed, format!("the commit lists invalid replicas for chunk {chunk}")));
     }
-    // The bytes may have been acknowledged to an application by now, on the strength of so many copies.
+    // The client may already have acknowledged the bytes to an application, relying on this many replicas.
     let required = usize::from(tx.config()?.min_copies).min(row.replicas.len());
     // An older session may have written these bytes before it learned that `min_copies` was raised.
     if named.len() < required && named.len() < usize::from(rows::min_copies_of(tx.view(), session)?) {
         let message = format!("chunk {chunk} would have {} replicas but needs {required}", named.len());
         return Err(refuse(ErrorKind::Malformed, message));
     }
-    // Those left out count no more, which a seal writes down itself. They stay where they are until the others are sealed.
+    // Unlisted replicas stop counting; a seal records that itself. They stay on their disks until the others are
+    // sealed.
     if !commit.seal {
         for node in row.replicas.extract_if(.., |node| !named.contains(node)) {
             tx.delete(NodeChunkRow::key(node, chunk));
@@ -181,7 +183,7 @@ fn ctime_after(ctime: Timestamp, written: Option<Timestamp>, now: Timestamp) -> 
     }
 }
 
-/// The extents of one file in order, at their places in the file, found sound.
+/// Validates the extents of one file, and returns them in order at their offsets in the file.
 fn placed(tx: &Tx<'_>, session: SessionId, change: &FileChange<'_>, size_bytes: u64) -> Result<Vec<Extent>, Failure> {
     let base = if change.append { size_bytes } else { 0 };
     let mut found = Vec::with_capacity(change.extents.len());
@@ -192,7 +194,7 @@ fn placed(tx: &Tx<'_>, session: SessionId, change: &FileChange<'_>, size_bytes: 
             return Err(refuse(ErrorKind::FileTooLarge, format!("file too large: the limit is {FILE_MAX} bytes")));
         }
         let extent = Extent { file_offset: base + extent.file_offset, ..*extent };
-        // Those of one file mostly lie in one chunk.
+        // The extents of one file mostly lie in one chunk.
         let committed = match known.filter(|(chunk, _)| *chunk == extent.chunk) {
             Some((_, len)) => len,
             None => open_chunk(tx, session, extent.chunk)?.len,
@@ -210,12 +212,12 @@ fn placed(tx: &Tx<'_>, session: SessionId, change: &FileChange<'_>, size_bytes: 
     Ok(extents::coalesce(found))
 }
 
-/// The file, unless it has vanished. One without a name that somebody holds open has not.
+/// The file's row, unless the file is deleted. An unlinked file that a session holds open still exists.
 fn committable(tx: &Tx<'_>, inode: InodeId) -> Result<Option<InodeRow>, Fault> {
     Ok(rows::inode(tx.view(), inode)?.filter(|row| row.orphan != Some(RECLAIM_QUEUE)))
 }
 
-/// What the client is told of the file. One that has vanished shows no links and no bytes.
+/// The attributes for the reply. A deleted file shows no links and no bytes.
 fn attr_after(tx: &Tx<'_>, inode: InodeId) -> Result<Attr, Fault> {
     Ok(committable(tx, inode)?.map_or_else(|| vanished(inode), |row| row.attr(inode)))
 }

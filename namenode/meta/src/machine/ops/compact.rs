@@ -1,4 +1,4 @@
-//! Compaction, step by step: a chunk that is to be gathered, extents that come to name it, the end.
+//! The steps of a compaction: allocate the new chunk, point the extents at it, and end.
 
 use std::collections::BTreeMap;
 
@@ -69,7 +69,7 @@ pub(crate) fn begin(
     Ok(Reply::Done)
 }
 
-/// A chunk that may be taken from.
+/// A chunk that can be the source of a compaction.
 fn source(tx: &Tx<'_>, chunk: ChunkId, epoch: Epoch) -> Result<ChunkRow, Failure> {
     let row = rows::chunk(tx.view(), chunk)?.filter(|row| row.is_sealed() && row.epoch == epoch);
     let row = row.ok_or_else(|| refuse(ErrorKind::Stale, format!("chunk {chunk} is not sealed at epoch {epoch}")))?;
@@ -112,7 +112,7 @@ pub(crate) fn relocate(tx: &mut Tx<'_>, chunk: ChunkId, extents: &[(InodeId, u64
     let mut relocated = 0;
     for (inode, end) in extents {
         let Some((extent, moved)) = moved(tx, &moves, *inode, *end)? else { continue };
-        // Behind the end, if that was cut since.
+        // Skip extents beyond the end of the new chunk, which may have been truncated since.
         if moved.iter().any(|extent| extent.chunk_end() > len) {
             continue;
         }
@@ -127,14 +127,14 @@ pub(crate) fn relocate(tx: &mut Tx<'_>, chunk: ChunkId, extents: &[(InodeId, u64
     Ok(Reply::Done)
 }
 
-/// The extent of a file that ends there, and what it is in the new chunk.
+/// The file's extent that ends at `end`, and the extents with the same bytes in the new chunk.
 fn moved(tx: &Tx<'_>, moves: &Moves, inode: InodeId, end: u64) -> Result<Option<(Extent, Vec<Extent>)>, Fault> {
     let Some(row) = tx.get(&ExtentRow::key_at(inode, end))? else { return Ok(None) };
     let extent = row.extent(end)?;
     Ok(moves.moved(&extent).map(|moved| (extent, moved)))
 }
 
-/// What the file has does not change by this, so neither does its row: its version least of all.
+/// The file's content stays the same, so its row does not change, and in particular its version does not.
 fn relocate_one(
     tx: &mut Tx<'_>,
     usage: &mut Usage,
@@ -147,7 +147,7 @@ fn relocate_one(
     let Content::File { replication, .. } = row.content else {
         return Err(Fault(format!("inode {inode} has extents but is not a regular file")).into());
     };
-    // Joined with its neighbours it would be another extent, also where a snapshot has it and had other neighbours.
+    // Do not merge it with its neighbours, because a snapshot may share the extent and have other neighbours.
     if let ([moved], true) = (moved, tx.snapshots.is_some_and(|row| row.count > 0)) {
         return Ok(usage.relocate(tx, inode, replication, extent, moved)?);
     }
@@ -170,10 +170,10 @@ pub(crate) fn end(tx: &mut Tx<'_>, chunk: ChunkId) -> Result<Reply, Failure> {
     Ok(Reply::Done)
 }
 
-/// Where bytes of the sources lie in the new chunk.
+/// Maps the bytes of the sources to their offsets in the new chunk.
 pub struct Moves {
     to: ChunkId,
-    /// By source and offset there: length, and offset in the new chunk.
+    /// The length and the offset in the new chunk, by source and offset in the source.
     places: BTreeMap<(ChunkId, u32), (u32, u32)>,
 }
 
@@ -190,7 +190,7 @@ impl Moves {
         Moves { to, places }
     }
 
-    /// The same bytes of the same file in the new chunk; `None` if not all of them are there.
+    /// The extents with the same bytes in the new chunk; `None` if that lacks any of them.
     pub fn moved(&self, extent: &Extent) -> Option<Vec<Extent>> {
         let mut found = Vec::new();
         let mut at = extent.chunk_offset;
@@ -212,7 +212,7 @@ impl Moves {
     }
 }
 
-/// What is wrong with a plan, whose sources have these rows.
+/// Validates a plan whose sources have these rows.
 pub(crate) fn check(pieces: &[Piece], sources: &[&ChunkRow]) -> Result<u32, String> {
     if sources.is_empty() || sources.len() > GATHER_SOURCES_MAX || pieces.is_empty() || pieces.len() > GATHER_PIECES_MAX
     {

@@ -1,4 +1,4 @@
-//! Datanodes: registered once, where they are reached, and what they are meant to do.
+//! Registers datanodes, and records their addresses, their admin states and the settings for balancing.
 
 use std::net::SocketAddr;
 
@@ -23,7 +23,7 @@ pub(crate) fn put(tx: &mut Tx<'_>, node: NodeId, addr: SocketAddr) -> Result<Rep
     Ok(Reply::Done)
 }
 
-/// `before` is what the proposer saw: of two who change a duty at the same time, the second is refused.
+/// `before` is the state that the proposer saw, so the second of two concurrent changes is refused.
 pub(crate) fn set_duty(tx: &mut Tx<'_>, node: NodeId, before: Duty, after: Duty) -> Result<Reply, Failure> {
     if rows::datanode(tx.view(), node)?.is_none() {
         return Err(refuse(ErrorKind::NotFound, format!("no such datanode: {node}")));

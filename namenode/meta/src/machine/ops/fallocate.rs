@@ -1,4 +1,4 @@
-//! Fallocate: a range of a file's bytes goes, or the file grows over it.
+//! Fallocate: punches a hole in a file, or extends the file over a range.
 
 use dfs_proto::limits::FILE_MAX;
 use dfs_proto::msg::meta::OpReply;
@@ -12,8 +12,8 @@ use crate::machine::{grants, hashes, rules, tree, xattrs};
 use crate::state::rows::{Content, FileSpan, InodeRow};
 use crate::state::view::Fault;
 
-/// With `zero` the range becomes a hole, a piece of it if it has many extents; without, what is there stays. The
-/// leader has verified the grant.
+/// With `zero`, the range becomes a hole, or only a part of it does if it has many extents. Otherwise the existing data
+/// stays. The leader has verified the grant.
 pub(crate) fn apply(
     tx: &mut Tx<'_>,
     client: &Client<'_>,
@@ -49,7 +49,7 @@ pub(crate) fn apply(
     Ok(OpReply::Ranged { attr: row.attr(inode), done_bytes: done_to - offset })
 }
 
-/// Where a range ends that a file can have.
+/// The end of a range, if a file can have that range.
 pub(super) fn range_end(offset: u64, len: u64) -> Result<u64, Failure> {
     if len == 0 {
         return Err(refuse(ErrorKind::InvalidArgument, "the range is empty"));
@@ -58,7 +58,7 @@ pub(super) fn range_end(offset: u64, len: u64) -> Result<u64, Failure> {
     end.ok_or_else(|| refuse(ErrorKind::FileTooLarge, format!("file too large: the limit is {FILE_MAX} bytes")))
 }
 
-/// What every change of a file's content does to its attributes.
+/// Updates a file's attributes after any change of its content.
 pub(super) fn touched(tx: &mut Tx<'_>, client: &Client<'_>, inode: InodeId, row: &mut InodeRow) -> Result<(), Fault> {
     if client.caller.uid != 0 {
         row.mode = without_set_id(row.mode);
@@ -108,7 +108,7 @@ mod tests {
             extents.iter().map(|e| (e.file_offset, e.chunk_offset, e.len)).collect::<Vec<_>>(),
             [(0, 0, 100), (400, 400, 600)]
         );
-        // All of it, and beyond the end.
+        // The whole file, and beyond its end.
         let (attr, _) = fallocate(&mut rig, file, (0, 5000), true, true).unwrap();
         assert_eq!((attr.size_bytes, attr.mapped_bytes), (1000, 0));
         assert_eq!(rig.totals().counts.chunks, 0);
@@ -147,7 +147,7 @@ mod tests {
     fn a_truncation_is_cut_in_pieces_from_the_end_and_the_rest_comes_with_the_last() {
         let mut rig = Rig::new();
         let file = rig.write_scattered(InodeId::ROOT, "a", 12);
-        // The access control list follows the mode, or the recount after each piece fails.
+        // The ACL must follow the mode, or the `fsck` after each piece fails.
         rig.set_xattr(file, "system.posix_acl_access", &acl("u::rw,u:5:rw,g::r,m::rw,o::r")).unwrap();
         let set = SetAttr { size_bytes: Some(15), mode: Some(0o600), uid: Some(5), ..SetAttr::default() };
         let mut sizes = Vec::new();

@@ -1,4 +1,4 @@
-//! Genesis: the cluster begins. And its capability keys, which it hands out first.
+//! Genesis, which creates the cluster with its first capability key, and the rotation of those keys.
 
 use dfs_proto::limits::REPLICATION_MAX;
 use dfs_proto::{CapabilityKey, ClusterId, ErrorKind, InodeId, Timestamp};
@@ -7,7 +7,8 @@ use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows::{self, CapabilityKeys, Config, InodeRow};
 
-/// Keys that are accepted at a time: what was signed just before a rotation stays good until the next.
+/// The number of keys that are accepted at a time. A signature from just before a rotation stays valid until the next
+/// one.
 const KEYS_MAX: usize = 2;
 
 const ROOT_MODE: u16 = 0o755;

@@ -34,7 +34,7 @@ pub(crate) fn begin(tx: &mut Tx<'_>, client: &Client<'_>, inode: InodeId, chunk:
         return Err(refuse(ErrorKind::InvalidArgument, format!("chunk {chunk} is in use and cannot become a journal")));
     }
     tx.put(JournalRow::key(inode), &JournalRow { session: client.session, chunk: journal.unwrap_or(chunk) })?;
-    // Whoever remembers the file hears that it is no longer to be believed.
+    // Writing the row invalidates the file in other sessions' caches.
     tx.put(InodeRow::key(inode), &row)?;
     Ok(OpReply::Attr(row.attr(inode)))
 }
@@ -63,14 +63,14 @@ pub(crate) fn revoke(tx: &mut Tx<'_>, inode: InodeId, chunk: ChunkId) -> Result<
     Ok(Reply::Done)
 }
 
-/// The file is gone, and with it what its journal was for.
+/// Ends the journal of a deleted file.
 pub(crate) fn forget(tx: &mut Tx<'_>, inode: InodeId) -> Result<(), Fault> {
     let Some(JournalRow { session, chunk }) = rows::journal(tx.view(), inode)? else { return Ok(()) };
     tx.delete(JournalRow::key(inode));
     if rows::session(tx.view(), session)?.is_some() {
         return Ok(());
     }
-    // When the session ended it left the chunk open.
+    // The end of the session has left the chunk open.
     match rows::chunk(tx.view(), chunk)?.filter(|row| row.state == ChunkState::Open { session }) {
         Some(row) => {
             let replicas = row.replicas.clone();
@@ -80,19 +80,19 @@ pub(crate) fn forget(tx: &mut Tx<'_>, inode: InodeId) -> Result<(), Fault> {
     }
 }
 
-/// What the notes of a session that has ended say, put into the file of this version.
+/// Applies the journal records of an ended session to this version of the file.
 pub(crate) struct RollForward<'a> {
     pub inode: InodeId,
     pub chunk: ChunkId,
     pub version: u64,
-    /// Not overlapping, in the journal.
+    /// Extents in the journal's chunk. They do not overlap.
     pub extents: &'a [Extent],
     pub mtime: Option<Timestamp>,
 }
 
 impl RollForward<'_> {
-    /// Ends the journal. If its chunk is open it is sealed behind the last extent, on all of its nodes: those that have
-    /// less are found to be short, and repaired.
+    /// Ends the journal. If its chunk is open, it is sealed after the last extent, on all of its datanodes. Replicas
+    /// that have less are later found to be short, and repaired.
     pub fn apply(&self, tx: &mut Tx<'_>, now: Timestamp) -> Result<Reply, Failure> {
         let &RollForward { inode, chunk, version, extents, mtime } = self;
         let journal = rows::journal(tx.view(), inode)?.filter(|journal| journal.chunk == chunk);

@@ -1,4 +1,5 @@
-//! Lock and unlock: what `fcntl` and `flock` do, and how locks go with their owners.
+//! Lock and unlock, with the semantics of `fcntl` and `flock`, and the release of locks when their session or inode
+//! goes away.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +39,7 @@ pub(crate) fn lock(
     }
     let own = own(&held, client.session, claim.owner);
     let change = locks::lock(&own, *claim);
-    // Another mode over the whole of a lock can let others in.
+    // Changing the mode of an existing lock can unblock other owners.
     let weaker = own.iter().any(|old| old.range.overlaps(&claim.range) && old.mode != claim.mode);
     write(tx, client.session, inode, claim.owner, &held, change)?;
     if weaker {
@@ -64,12 +65,13 @@ pub(crate) fn advance_fencing(tx: &mut Tx<'_>, by: u64) -> Result<u64, Fault> {
     Ok(token)
 }
 
-/// Also what is in a snapshot can be locked: programs that only read do so.
+/// An inode in a snapshot can be locked too, because programs that only read take locks.
 pub(crate) fn require_there(view: &dyn View, inode: InodeId) -> Result<(), Failure> {
     past::within(view, inode, |view, inode| tree::live_inode(view, inode).map(|_| ()))
 }
 
-/// Leaves the locks of a file to a session. Those that it has go: it knows them, and gives them back with the delegation.
+/// Delegates the locks of a file to a session. Its existing locks are deleted, because it knows them and sends them
+/// back when it returns the delegation.
 fn delegate(tx: &mut Tx<'_>, session: SessionId, inode: InodeId, held: &[Held]) -> Result<OpReply, Failure> {
     if let Some(other) = held.iter().find(|lock| lock.session != session) {
         return Err(refuse(ErrorKind::WouldBlock, format!("session {} holds locks on inode {inode}", other.session)));
@@ -80,7 +82,7 @@ fn delegate(tx: &mut Tx<'_>, session: SessionId, inode: InodeId, held: &[Held]) 
     count(tx, session, inode, -(held.len() as i64))?;
     let change = Change { removed: Vec::new(), added: vec![LockClaim::DELEGATION] };
     write(tx, session, inode, LockOwner::DELEGATION, &[], change)?;
-    // Whoever waits for one of them asks the session from now on.
+    // Waiters for those locks must now recall the delegation.
     tx.event(Event::LocksReleased(inode));
     Ok(OpReply::Done)
 }
@@ -118,7 +120,7 @@ pub(crate) fn inherit(tx: &mut Tx<'_>, heir: SessionId, from: SessionId) -> Resu
     Ok(OpReply::Done)
 }
 
-/// The session ends, and all of its locks with it.
+/// Releases all locks of a session that ends.
 pub(crate) fn forget_session(tx: &mut Tx<'_>, session: SessionId) -> Result<(), Fault> {
     for inode in rows::locked_inodes(tx.view(), session)? {
         for held in rows::locks(tx.view(), inode)?.iter().filter(|held| held.session == session) {
@@ -131,7 +133,7 @@ pub(crate) fn forget_session(tx: &mut Tx<'_>, session: SessionId) -> Result<(), 
     Ok(())
 }
 
-/// Nobody can name the inode any more, and its locks go.
+/// Releases the locks of an inode that no client can name any more.
 pub(crate) fn forget_inode(tx: &mut Tx<'_>, inode: InodeId) -> Result<(), Fault> {
     let held = rows::locks(tx.view(), inode)?;
     if held.is_empty() {
@@ -164,7 +166,7 @@ fn own(held: &[Held], session: SessionId, owner: LockOwner) -> Vec<LockClaim> {
     held.iter().filter(|lock| lock.session == session && lock.claim.owner == owner).map(|lock| lock.claim).collect()
 }
 
-/// Writes a change of one owner's locks. `held`: the locks that the inode had.
+/// Writes a change of one owner's locks. `held` are the locks that the inode had before.
 fn write(
     tx: &mut Tx<'_>,
     session: SessionId,
@@ -174,8 +176,8 @@ fn write(
     change: Change,
 ) -> Result<(), Failure> {
     let (removed, added) = (change.removed.len(), change.added.len());
-    // Fewer or as many are never refused: to unlock must be possible at the limit. Nor are those that the session gives the
-    // delegation back for: a program has them already.
+    // The limits never refuse a change that adds no locks overall, so that unlocking always works. Nor do they refuse
+    // the locks that a session records when it returns the delegation, because programs hold those already.
     if added > removed && !held.iter().any(Held::is_delegation) {
         let all = rows::session_locks(tx.view(), session, ALL_INODES)?;
         if held.len() - removed + added > LOCKS_PER_INODE_MAX {

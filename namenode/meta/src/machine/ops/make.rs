@@ -23,13 +23,13 @@ pub(crate) struct Make<'a> {
     pub name: &'a Name,
     pub node: &'a NewNode,
     pub mode: u16,
-    /// Taken away from `mode`, unless the parent has a default ACL.
+    /// The bits to clear in `mode`, unless the parent has a default ACL.
     pub umask: u16,
     pub exclusive: bool,
-    /// Open it, too: for reading, for writing.
+    /// Also open the file; the flags are for reading and for writing.
     pub open: Option<(bool, bool)>,
     pub replication: Option<u8>,
-    /// A new directory is seen by this session alone until it shares it.
+    /// A new directory is delegated to this session.
     pub private: bool,
 }
 
@@ -121,7 +121,7 @@ impl NewInode<'_> {
             _ => client.caller,
         };
         let (gid, mode) = match kind {
-            // A symlink's own bits are never looked at.
+            // The permission bits of a symlink are never checked.
             FileKind::Symlink => (permission::of_new(directory, owner, 0, false).0, 0o777),
             _ => permission::of_new(directory, owner, self.mode, is_directory),
         };
@@ -162,7 +162,7 @@ impl NewInode<'_> {
         Ok((inode, row))
     }
 
-    /// A default ACL of the parent, which a new directory also hands on, or else the umask.
+    /// Applies the parent's default ACL, which a new directory also inherits, or else the umask.
     fn settle_rights(
         &self,
         tx: &mut Tx<'_>,
@@ -279,7 +279,7 @@ mod tests {
         assert_eq!(first, second);
         assert_eq!(grant.check(&rig.keys(), first.inode, rig.session, true), Ok(()));
 
-        // The file is root's alone; the directory is open to all.
+        // Only root may use the file, but the directory is open to all.
         rig.chmod(InodeId::ROOT, 0o777).unwrap();
         rig.become_user(7, 7);
         assert_eq!(kind_of(rig.op(open_or_create("a", (true, false)))), Some(ErrorKind::AccessDenied));

@@ -1,4 +1,4 @@
-//! The numbers of namenodes: each is given once, to one disk.
+//! Namenode IDs. Each is bound once, to one disk.
 
 use dfs_proto::{ErrorKind, NodeId};
 
@@ -6,7 +6,7 @@ use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows::{self, NamenodeIdRow, NamenodeIds};
 
-/// `node` is a namenode whose data lies on `disk`. Asked again for the same disk it is done already.
+/// Binds `node` to `disk`. Repeating the command for the same disk does nothing.
 pub(crate) fn admit(tx: &mut Tx<'_>, node: NodeId, disk: u64) -> Result<Reply, Failure> {
     tx.config()?;
     let NamenodeIds(mut ids) = rows::namenode_ids(tx.view())?;
@@ -27,7 +27,7 @@ pub(crate) fn admit(tx: &mut Tx<'_>, node: NodeId, disk: u64) -> Result<Reply, F
     Ok(Reply::Done)
 }
 
-/// `node` is a member no more and will not be one again, whether it was ever admitted or not.
+/// Retires `node` for good, whether or not it was ever admitted.
 pub(crate) fn retire(tx: &mut Tx<'_>, node: NodeId) -> Result<Reply, Failure> {
     tx.config()?;
     let NamenodeIds(mut ids) = rows::namenode_ids(tx.view())?;
@@ -58,7 +58,7 @@ mod tests {
         assert_eq!(kind_of(rig.apply(admit(4, 8))), Some(ErrorKind::InvalidArgument));
         rig.apply(Body::RetireNamenode { node: NodeId(4) }).unwrap();
         assert_eq!(kind_of(rig.apply(admit(4, 7))), Some(ErrorKind::InvalidArgument));
-        // One that was removed before its disk was ever noted.
+        // A namenode that was removed before its disk was recorded.
         rig.apply(Body::RetireNamenode { node: NodeId(2) }).unwrap();
         assert_eq!(kind_of(rig.apply(admit(2, 0))), Some(ErrorKind::InvalidArgument));
         let NamenodeIds(ids) = rows::namenode_ids(&rig.state).unwrap();

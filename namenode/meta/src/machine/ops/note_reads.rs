@@ -1,4 +1,4 @@
-//! NoteReads: files were read, and their atime moves on behind the reads' back.
+//! NoteReads: updates the atime of files, some time after they were read.
 
 use dfs_proto::limits::READS_MAX;
 use dfs_proto::msg::meta::{FileRead, OpReply};
@@ -7,7 +7,7 @@ use dfs_proto::{ErrorKind, FileKind};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows::{self, InodeRow, RECLAIM_QUEUE};
 
-/// The leader has verified the grants. Neither ctime nor the version changes: no byte has.
+/// The leader has verified the grants. The content stays the same, and so do the ctime and the version.
 pub(crate) fn apply(tx: &mut Tx<'_>, reads: &[FileRead]) -> Result<OpReply, Failure> {
     if reads.len() > READS_MAX {
         return Err(refuse(ErrorKind::Malformed, format!("more than {READS_MAX} access time updates in one request")));
@@ -15,7 +15,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, reads: &[FileRead]) -> Result<OpReply, Fail
     for FileRead { inode, seen_ctime, at, .. } in reads {
         let Some(row) = rows::inode(tx.view(), *inode)? else { continue };
         let is_file = row.kind() == FileKind::File && row.orphan != Some(RECLAIM_QUEUE);
-        // Changed since the read, or set to some time: then the read is no news.
+        // Ignore the read if the file has changed since, or if its times were set.
         let unchanged = row.ctime == *seen_ctime && row.attr(*inode).wants_atime(*at);
         if is_file && unchanged && at.nanos < 1_000_000_000 {
             tx.put(InodeRow::key(*inode), &InodeRow { atime: *at, ..row })?;
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
     use crate::testing::{Rig, kind_of};
 
-    /// A read `secs` after the file was as `seen`; the atime after it.
+    /// Reports a read `secs` after the file had the attributes `seen`, and returns the new atime.
     fn read(rig: &mut Rig, seen: &Attr, secs: i64) -> Timestamp {
         let at = Timestamp { secs: seen.ctime.secs + secs, nanos: 7 };
         let grant = rig.grant(seen.inode);

@@ -1,4 +1,5 @@
-//! Open: proves that the caller might open a file at this point of a sequence, whatever becomes of its mode later.
+//! Open: checks that the caller may open a file at this point of a batch, and issues a grant that outlasts later
+//! changes of the mode.
 
 use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{Grant, InodeId};

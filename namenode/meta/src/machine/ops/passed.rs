@@ -1,4 +1,5 @@
-//! Passed: names came and went in a private directory. Nobody was told of them, and the directory is as if they had been.
+//! Passed: stands for entries that a session created and removed again in a delegated directory without sending them.
+//! It updates the directory as those operations would have.
 
 use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{ErrorKind, InodeId};

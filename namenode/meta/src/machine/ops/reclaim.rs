@@ -1,5 +1,5 @@
-//! Reclaim: what has no name and no holder is taken apart, at once when it is small, piece by piece
-//! behind everybody's back when it is not.
+//! Reclaim: deletes inodes that have no name and no holder. A small one is deleted at once, and a large one in steps in
+//! the background.
 
 use std::collections::BTreeSet;
 
@@ -13,12 +13,12 @@ use crate::machine::{hashes, tree, xattrs};
 use crate::state::rows::{self, Content, HolderRow, InodeRow, OrphanRow, RECLAIM_QUEUE, UNDECIDED};
 use crate::state::view::Fault;
 
-/// Extents and extended attributes that the command which removes the last name takes away itself. Most files have
-/// one.
+/// The most extents and extended attributes that the command which removes the last name deletes itself. Most files
+/// have one.
 const AT_ONCE_MAX: usize = 64;
 
-/// Takes away at most `extents_max` extents and extended attributes of queued inodes in all, and the inodes that have
-/// none left. What is not in the queue is passed over.
+/// Deletes at most `extents_max` extents and extended attributes of queued inodes in total, and the inodes that have
+/// none left. Skips inodes that are not in the queue.
 pub(crate) fn apply(tx: &mut Tx<'_>, inodes: &[InodeId], extents_max: u32) -> Result<Reply, Failure> {
     let mut left = extents_max as usize;
     for inode in inodes {
@@ -33,7 +33,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, inodes: &[InodeId], extents_max: u32) -> Re
     Ok(Reply::Done)
 }
 
-/// The inode has no name, and `holders` are those who have it open, or may have. There is at least one.
+/// Keeps an unlinked inode for `holders`, the sessions that have or may have it open. There is at least one.
 pub(crate) fn hold(tx: &mut Tx<'_>, inode: InodeId, row: InodeRow, holders: &BTreeSet<SessionId>) -> Result<(), Fault> {
     let row = InodeRow { orphan: holders.first().copied(), ..row };
     tx.put(InodeRow::key(inode), &row)?;
@@ -47,8 +47,8 @@ pub(crate) fn hold(tx: &mut Tx<'_>, inode: InodeId, row: InodeRow, holders: &BTr
     Ok(())
 }
 
-/// A session no longer holds an inode. Nothing happens if it did not. With its last holder the inode goes,
-/// into the queue unless it may go `at_once`.
+/// Releases a session's hold on an inode, if it has one. After its last holder the inode is queued, unless it may be
+/// deleted `at_once`.
 pub(crate) fn leave(tx: &mut Tx<'_>, inode: InodeId, session: SessionId, at_once: bool) -> Result<(), Fault> {
     if tx.get(&OrphanRow::key(session, inode))?.is_none() || session == RECLAIM_QUEUE {
         return Ok(());
@@ -63,7 +63,7 @@ pub(crate) fn leave(tx: &mut Tx<'_>, inode: InodeId, session: SessionId, at_once
     }
 }
 
-/// The inode has lost its last name and holder: it goes now, or is queued if there is much to take away.
+/// Deletes an inode that has lost its last name and holder, or queues it if it is large.
 pub(crate) fn let_go(tx: &mut Tx<'_>, inode: InodeId, row: InodeRow) -> Result<(), Fault> {
     lock::forget_inode(tx, inode)?;
     let mut extents = 0;
@@ -78,7 +78,7 @@ pub(crate) fn let_go(tx: &mut Tx<'_>, inode: InodeId, row: InodeRow) -> Result<(
     take_apart(tx, inode, InodeRow { orphan: Some(RECLAIM_QUEUE), ..row }, AT_ONCE_MAX + 1).map(|_| ())
 }
 
-/// The inode waits for `Body::Reclaim`. From here on nobody can name it.
+/// Queues the inode for `Body::Reclaim`. No client can name it from now on.
 pub(crate) fn queue(tx: &mut Tx<'_>, inode: InodeId, row: InodeRow) -> Result<(), Fault> {
     lock::forget_inode(tx, inode)?;
     tx.put(InodeRow::key(inode), &InodeRow { orphan: Some(RECLAIM_QUEUE), ..row })?;
@@ -87,14 +87,14 @@ pub(crate) fn queue(tx: &mut Tx<'_>, inode: InodeId, row: InodeRow) -> Result<()
     Ok(())
 }
 
-/// Takes at most `limit` extents and extended attributes from an inode in the queue, and the inode too if that were all
-/// of them. Answers how many it took.
+/// Deletes at most `limit` extents and extended attributes of a queued inode, and the inode too if none are left.
+/// Returns how many it deleted.
 fn take_apart(tx: &mut Tx<'_>, inode: InodeId, mut row: InodeRow, limit: usize) -> Result<usize, Fault> {
     let mut usage = Usage::default();
     let (extents, bytes) = usage.take(tx, row.span(inode), limit)?;
     usage.settle(tx)?;
     let taken = extents + xattrs::take(tx, inode, &row, limit - extents)?;
-    // Fewer than could have been taken: there are no more.
+    // Fewer than the limit means that none are left.
     if taken < limit {
         tx.delete(OrphanRow::key(RECLAIM_QUEUE, inode));
         hashes::forget(tx, inode)?;
@@ -141,7 +141,7 @@ mod tests {
         rig.apply(Body::Reclaim { inodes: vec![file], extents_max: 40 }).unwrap();
         assert_eq!(rig.totals().counts.mapped_bytes, bytes * 60 / 100);
         rig.apply(Body::Reclaim { inodes: vec![file], extents_max: 60 }).unwrap();
-        // Nothing said yet that these sixty were the last.
+        // The command reached its limit, so it could not tell that these sixty were the last.
         assert_eq!((rig.totals().counts.mapped_bytes, rig.totals().counts.files), (0, 1));
         rig.apply(Body::Reclaim { inodes: vec![file], extents_max: 40 }).unwrap();
         assert_eq!((rig.totals().counts.files, rig.totals().counts.chunks), (0, 0));

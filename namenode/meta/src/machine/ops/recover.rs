@@ -1,4 +1,5 @@
-//! One namenode goes on alone, with a log that may end before that of the others did. `CONSISTENCY.md`, section 11.6.
+//! Recovery of a lost quorum: one namenode continues alone, with a log that may be shorter than the others' were.
+//! `CONSISTENCY.md`, section 11.6.
 
 use std::collections::BTreeSet;
 
@@ -11,17 +12,17 @@ use crate::machine::{feed, groups, rules};
 use crate::state::rows::session_journals::{SessionJournalRow, session_journals};
 use crate::state::rows::{self, ChunkRow, NamenodeIds, SafeModeRow};
 
-/// Numbers of chunks, sessions and fencing tokens that are passed over: many more than a group gives out while one of it is behind, however
-/// long.
+/// How many chunk IDs, session IDs and fencing tokens are skipped. It is far more than a group can issue while one of
+/// its members lags, however long that lasts.
 pub(crate) const PASSED_OVER: u64 = 1 << 40;
 
-/// The same for inodes, of which old programs want numbers with 32 bits.
+/// The same for inode numbers, which old programs need to fit into 32 bits.
 const INODES_PASSED_OVER: u64 = 1 << 28;
 
 /// The same for the epochs of chunks that were open.
 pub const EPOCHS_PASSED_OVER: u64 = 1 << 10;
 
-/// All namenodes but the `survivor` are none any more: those that the rows know, and `others`.
+/// Retires all namenodes but the `survivor`: those in the rows, and `others`.
 pub(crate) fn apply(tx: &mut Tx<'_>, survivor: NodeId, others: &[NodeId]) -> Result<Reply, Failure> {
     tx.config()?;
     let NamenodeIds(known) = rows::namenode_ids(tx.view())?;
@@ -58,7 +59,7 @@ pub(crate) fn end_sessions_and_skip_ids(tx: &mut Tx<'_>, epoch_floor: Epoch) -> 
         expired::forfeit(tx, *session)?;
         for chunk in rows::session_chunks(tx.view(), *session)? {
             if let Some(row) = rows::chunk(tx.view(), chunk)?.filter(|_| !journals.contains(&chunk)) {
-                // Its datanodes may have sealed it already, further on.
+                // Its datanodes may have sealed it already, at a greater length.
                 let epoch = later_epoch(row.epoch, epoch_floor);
                 tx.put(ChunkRow::key(chunk), &ChunkRow { epoch, ..row })?;
             }

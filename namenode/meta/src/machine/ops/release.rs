@@ -1,4 +1,4 @@
-//! Release: nameless inodes that the session held open are no longer needed.
+//! Release: a session gives up unlinked inodes that it held open.
 
 use std::collections::BTreeSet;
 
@@ -11,11 +11,11 @@ use crate::machine::ops::reclaim;
 use crate::machine::tx::{Failure, Tx};
 use crate::state::rows::{self, RECLAIM_QUEUE};
 
-/// Inodes that one command takes apart itself; behind that they all go to the reclaim queue, so that
-/// one request cannot make applying slow.
+/// The most inodes that one command deletes itself. A larger command puts all of them into the reclaim queue, so that
+/// one request cannot slow down `apply`.
 pub const TAKEN_APART_MAX: usize = 64;
 
-/// What the session does not hold is passed over: the file may have had another name after all.
+/// Skips inodes that the session does not hold, because the file may have had another name after all.
 pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, inodes: &[InodeId]) -> Result<OpReply, Failure> {
     for inode in inodes {
         reclaim::leave(tx, *inode, client.session, inodes.len() <= TAKEN_APART_MAX)?;
@@ -23,10 +23,10 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, inodes: &[InodeId]) ->
     Ok(OpReply::Done)
 }
 
-/// What the leader has found out about who has nameless inodes open.
+/// Records what the leader has learned about the sessions that have unlinked inodes open.
 pub(crate) fn change_holders(tx: &mut Tx<'_>, changes: &[HolderChange]) -> Result<Reply, Failure> {
     for change in changes {
-        // Without a holder it has gone, or has a name.
+        // An inode without a holder is deleted, or has a name.
         let holders = rows::holders(tx.view(), change.inode, 1)?;
         let Some(row) = rows::inode(tx.view(), change.inode)?.filter(|_| !holders.is_empty()) else { continue };
         let mut join = BTreeSet::new();
@@ -57,7 +57,7 @@ mod tests {
     use crate::testing::{Rig, kind_of, name};
     use dfs_proto::SessionId;
 
-    /// Unlinks as a leader does it.
+    /// Unlinks a name as the leader does.
     fn remove(rig: &mut Rig, text: &str, expected: InodeId, holders: &[SessionId], undecided: bool) {
         let op = Op::Unlink { parent: InodeId::ROOT, name: name(text), hold: None };
         let Body::Client { id, acked_below, caller, op, .. } = rig.client(op, Vec::new()) else { panic!() };
@@ -78,7 +78,7 @@ mod tests {
             let first = rig.session;
             rig.open_session();
             let second = rig.session;
-            // One that has ended already holds nothing.
+            // A session that has already ended holds nothing.
             remove(&mut rig, "f", file, &[first, second, SessionId(77)], false);
             assert_eq!(rows::holders(&rig.state, file, 9).unwrap(), [first, second]);
             rig.session = first;
@@ -109,7 +109,7 @@ mod tests {
         change(&mut rig, free, &[UNDECIDED], &[]);
         assert_eq!(kind_of(rig.try_attr(free)), Some(ErrorKind::Stale));
         assert_eq!(rows::holders(&rig.state, held, 9).unwrap(), [mine]);
-        // Late word about what has gone, or has a name, changes nothing.
+        // A late report about an inode that is deleted, or has a name, changes nothing.
         let named = rig.create(InodeId::ROOT, "named").inode;
         change(&mut rig, named, &[UNDECIDED], &[mine]);
         change(&mut rig, free, &[UNDECIDED], &[mine]);

@@ -1,4 +1,4 @@
-//! Rename, as rename(2) and renameat2(2) of Linux have it: replacing, refusing to replace, exchanging.
+//! Rename, with the semantics of Linux's rename(2) and renameat2(2): it can replace, refuse to replace, or exchange.
 
 use dfs_proto::msg::meta::{OpReply, RenameMode};
 use dfs_proto::msg::qualifier::Qualifier;
@@ -54,7 +54,7 @@ impl Rename<'_> {
         reserved::require_may_rename(tx.view(), client.caller, [self.from_name, self.to_name], &other)?;
         match self.mode {
             RenameMode::NoReplace => Err(refuse(ErrorKind::Exists, format!("`{}` already exists", self.to_name))),
-            // Two names of one file: nothing to do, says POSIX, and both names stay.
+            // For two names of one file, POSIX requires that nothing happens and both names stay.
             _ if from.inode == to.inode => Ok(OpReply::Removed { inode: None }),
             RenameMode::Exchange => {
                 trash::require_other(tx, to.inode)?;
@@ -73,7 +73,7 @@ impl Rename<'_> {
         }
     }
 
-    /// No directory may come to lie below itself.
+    /// Refuses to move a directory below itself.
     fn require_no_cycle(&self, tx: &Tx<'_>, from: &DentryRow, to: Option<&DentryRow>) -> Result<(), Failure> {
         let below_itself = || refuse(ErrorKind::InvalidArgument, "cannot move a directory into itself");
         if from.kind == FileKind::Directory && lies_below(tx, self.to_parent, from.inode)? {
@@ -100,7 +100,7 @@ impl Rename<'_> {
         self.require_may_reparent(tx, client, inode, moved)
     }
 
-    /// A directory that gets another parent has its `..` changed, which is writing to it. HDFS has no `..`.
+    /// Moving a directory to another parent changes its `..`, which needs write permission on it. HDFS has no `..`.
     fn require_may_reparent(
         &self,
         tx: &Tx<'_>,
@@ -160,7 +160,8 @@ impl Rename<'_> {
     }
 
     /// Whether the trash gets the replaced file even without a qualifier. A session treats a file that it holds as
-    /// nameless. A young file is not recorded as having bypassed the trash, because its directory lacks no name afterwards.
+    /// unlinked. A young file is not recorded as having bypassed the trash, because its directory lacks no name
+    /// afterwards.
     fn is_for_trash(&self, tx: &Tx<'_>, client: &Client<'_>, replaced: InodeId) -> Result<bool, Fault> {
         Ok(self.hold != Some(replaced)
             && self.hold != Some(SKIP)
@@ -168,8 +169,8 @@ impl Rename<'_> {
             && rules::hold(tx.view(), 9)?)
     }
 
-    /// The new name leads to `from` instead of `to`. It keeps its place: who lists the directory meanwhile sees the name
-    /// once, whichever of the two it leads to then.
+    /// Points the new name at `from` instead of `to`. The entry keeps its cookie, so a concurrent listing sees the name
+    /// once, with either inode.
     fn take_over(&self, tx: &mut Tx<'_>, client: &Client<'_>, from: &DentryRow, to: &DentryRow) -> Result<(), Failure> {
         if !rules::hold(tx.view(), 1)? {
             tree::remove(tx, self.to_parent, self.to_name, to, client.now)?;
@@ -195,8 +196,8 @@ impl Rename<'_> {
     }
 }
 
-/// Whether `directory` is `ancestor` or lies below it. Walks up to the root; a walk longer than any
-/// tree of this many directories is a cycle, which is damage.
+/// Whether `directory` is `ancestor` or lies below it. It walks up to the root. A walk with more steps than there are
+/// directories has met a cycle, which is a fault.
 fn lies_below(tx: &Tx<'_>, mut directory: InodeId, ancestor: InodeId) -> Result<bool, Fault> {
     let steps_max = tx.totals.counts.directories;
     for _ in 0..=steps_max.saturating_add(1) {
@@ -214,7 +215,7 @@ fn lies_below(tx: &Tx<'_>, mut directory: InodeId, ancestor: InodeId) -> Result<
     Err(Fault(format!("the parents of inode {directory} form a cycle")))
 }
 
-/// The inode has a new name: its ctime, and `..` of a directory.
+/// Updates the ctime of a renamed inode, and the `..` of a directory.
 fn moved_to(tx: &mut Tx<'_>, client: &Client<'_>, inode: InodeId, to_parent: InodeId) -> Result<(), Failure> {
     let mut row = tree::existing(tx.view(), inode)?;
     version_times::named(tx, client, (inode, &mut row), to_parent)?;
@@ -339,9 +340,9 @@ mod tests {
         }
         let exchange = rename((b, "c"), (ROOT, "a"), RenameMode::Exchange);
         assert_eq!(kind_of(rig.op(exchange)), Some(ErrorKind::InvalidArgument));
-        // Onto an own ancestor: that one is not empty.
+        // A directory cannot replace its own ancestor, which is not empty.
         assert_eq!(kind_of(rig.op(replace((b, "c"), (ROOT, "a")))), Some(ErrorKind::NotEmpty));
-        // Beside itself is no cycle.
+        // A rename within the same parent makes no cycle.
         rig.op(replace((ROOT, "a"), (ROOT, "z"))).unwrap();
     }
 

@@ -1,5 +1,4 @@
-//! Replicas of sealed chunks: a repaired one counts from here on, a lost or superfluous one no longer; and where the
-//! chunk ends if none of them has its end.
+//! Adds and drops the replicas of sealed chunks, and truncates a chunk whose end no replica has.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +10,7 @@ use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{admin_state, chunks, classes};
 use crate::state::rows::{self, ChunkRow, DutyRow};
 
-/// A copy on `node` was verified against `epoch` and `len`. It counts only if the chunk is still that.
+/// Adds a copy on `node` that was verified against `epoch` and `len`, if the chunk still has those.
 pub(crate) fn add(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, len: u32, node: NodeId) -> Result<Reply, Failure> {
     let Some(row) = rows::chunk(tx.view(), chunk)? else {
         return Err(refuse(ErrorKind::Stale, format!("chunk {chunk} no longer exists")));
@@ -24,7 +23,7 @@ pub(crate) fn add(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, len: u32, node:
     if rows::datanode(tx.view(), node)?.is_none() {
         return Err(refuse(ErrorKind::InvalidArgument, format!("node {node} is not registered")));
     }
-    // A copy that was ordered before the node was told to leave: it would have to be copied again.
+    // A copy may have been ordered before the datanode began to leave. It would only have to be copied again.
     let duty = rows::duty(tx.view(), node)?;
     if admin_state::leaves(&duty) && !row.replicas.contains(&node) {
         // After a restore the admin state is that of the backup, and the datanode may have returned to service since.
@@ -46,7 +45,7 @@ pub(crate) fn add(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, len: u32, node:
     Ok(Reply::Done)
 }
 
-/// The last replica always stays in the row, however bad: it tells where to look for what is left.
+/// The last replica always stays in the row, even if it is bad, because it shows where the remaining data is.
 pub(crate) fn drop(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, node: NodeId) -> Result<Reply, Failure> {
     let Some(row) = rows::chunk(tx.view(), chunk)?.filter(|row| row.replicas.contains(&node)) else {
         return Ok(Reply::Done);
@@ -61,8 +60,8 @@ pub(crate) fn drop(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, node: NodeId) 
     Ok(Reply::Done)
 }
 
-/// What no disk has is lost: the chunk ends before it. The replicas must be those that the proposer has judged: one
-/// that has come to count since may have the end.
+/// Truncates the chunk before the bytes that no disk has. The replicas must be those that the proposer has judged,
+/// because one that was added since may have the end.
 pub(crate) fn cut(
     tx: &mut Tx<'_>,
     chunk: ChunkId,
@@ -181,11 +180,11 @@ mod tests {
         let digests = rows::node_digests(&rig.state, row.replicas[0]).unwrap();
         assert_eq!(digests[digest_shard(chunk)], replica_digest(chunk, after.epoch, 60));
 
-        // The longest one was lost as well, before anybody had copied it: nothing is left.
+        // The longest replica was lost too before it was copied, so nothing is left.
         rig.apply(cut(after.epoch, 0, &after.replicas)).unwrap();
         assert_eq!(rows::lost_end(&rig.state, chunk).unwrap(), 100);
         assert_eq!(rows::lost_ends(&rig.state).unwrap().len(), 1);
-        // It goes with the last file that needs it.
+        // The chunk is deleted with the last file that uses it.
         rig.unlink(InodeId::ROOT, "a", None).unwrap();
         assert_eq!(rows::chunk(&rig.state, chunk).unwrap(), None);
         assert!(rows::lost_ends(&rig.state).unwrap().is_empty());

@@ -1,4 +1,4 @@
-//! Reserve: numbers of inodes that a session gives to what it makes in its private directories.
+//! Reserve: gives a session inode numbers for the inodes that it creates in its delegated directories.
 
 use dfs_proto::limits::RESERVE_MAX;
 use dfs_proto::msg::meta::OpReply;
@@ -17,7 +17,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, count: u32) -> Result<
     let reserved = rows::session_inodes(tx.view(), client.session)?;
     let left: u64 = reserved.iter().map(|(_, row)| row.end.0 - row.next.0).sum();
     if left + u64::from(count) > u64::from(RESERVE_MAX) {
-        // A session that asks with so many left has never heard of them, or has given up what they were for.
+        // A session that asks with this many left never got the earlier reply, or has abandoned those numbers.
         for (first, _) in reserved {
             tx.delete(SessionInodesRow::key(client.session, first));
         }
@@ -28,7 +28,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, count: u32) -> Result<
     Ok(OpReply::Reserved { first })
 }
 
-/// Uses up a number, and those below it that were reserved with it: none is ever used twice.
+/// Uses up a number, and the lower ones of its range, so that none is used twice.
 pub(crate) fn take(tx: &mut Tx<'_>, session: SessionId, chosen: InodeId) -> Result<InodeId, Failure> {
     let Some((first, row)) = reserved_with(tx, session, chosen)? else {
         let message = format!("session {session} has not reserved inode {chosen}, or has already used it");
@@ -57,9 +57,9 @@ pub(crate) fn pass(tx: &mut Tx<'_>, session: SessionId, last: InodeId) -> Result
     Ok(())
 }
 
-/// The numbers among which this one was reserved, by their first. Mostly it is where the last one was. To look through
-/// all would take longer than everything else that is done to make a file: a database passes over each older version of
-/// these rows, and there is one for each number that was used.
+/// The reserved range that contains this number, with its first number. It is usually the range that was used last, so
+/// that one is tried first. A scan of all ranges would take longer than the rest of creating a file, because RocksDB
+/// steps over the old versions of these rows, and each used number leaves one.
 fn reserved_with(
     tx: &Tx<'_>,
     session: SessionId,

@@ -1,4 +1,4 @@
-//! Certificates that are good no longer.
+//! Revokes certificates.
 
 use dfs_proto::limits::REVOKED_KEYS_MAX;
 use dfs_proto::{ErrorKind, NodeId};
@@ -9,7 +9,7 @@ use crate::machine::secrets;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows::{self, RevokedRow};
 
-/// For ever: a number is not given to a second key.
+/// A revocation is permanent, because no ID is given to a second key.
 pub(crate) fn apply(tx: &mut Tx<'_>, client: NodeId) -> Result<Reply, Failure> {
     tx.config()?;
     let mut revoked = rows::revoked(tx.view())?;

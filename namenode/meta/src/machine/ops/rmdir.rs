@@ -1,4 +1,4 @@
-//! Rmdir: an empty directory goes.
+//! Rmdir: removes an empty directory.
 
 use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
@@ -35,7 +35,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, parent: InodeId, name:
 
 pub(crate) fn require_empty(tx: &Tx<'_>, directory: InodeId, row: &InodeRow, name: &Name) -> Result<(), Failure> {
     trash::require_other(tx, directory)?;
-    // Where there was never anything, nothing need be looked for.
+    // A directory that has never had an entry needs no scan.
     let was_used = !matches!(row.content, Content::Directory { next_cookie: FIRST_COOKIE, .. });
     match was_used && rows::has_entries(tx.view(), directory)? {
         true => Err(refuse(ErrorKind::NotEmpty, format!("directory `{name}` is not empty"))),
@@ -43,8 +43,9 @@ pub(crate) fn require_empty(tx: &Tx<'_>, directory: InodeId, row: &InodeRow, nam
     }
 }
 
-/// Removes the inode of an empty directory whose entry is gone. Nobody can hold one: what a client has
-/// open of it is only a place in its listing. Its extended attributes go at once: their limits bound the work.
+/// Removes the inode of an empty directory whose entry is gone. No session can hold a directory, because an open
+/// directory is only a position in its listing. Its extended attributes are deleted at once; their limits bound the
+/// work.
 pub(crate) fn forget_directory(tx: &mut Tx<'_>, directory: InodeId, row: &InodeRow) -> Result<(), Fault> {
     schedules::save(tx, directory)?;
     xattrs::take(tx, directory, row, usize::MAX)?;

@@ -1,7 +1,8 @@
-//! Sequence: what a session has done in its private directories, in the order in which it did it. By then its programs
-//! have had their answers, so a step that is refused is a step that the session's copy of the rows has wrongly allowed.
+//! Sequence: a batch of the changes that a session has made in its delegated directories, in their original order. Its
+//! programs already have their results, so a refused step means that the session's copy of the rows wrongly allowed it.
 //!
-//! The last step may commit the bytes of files that were closed during the sequence, so that names never arrive without them.
+//! The last step may commit the bytes of files that were closed during the batch, so that names never arrive without
+//! their data.
 
 use dfs_proto::limits::{GROUPS_MAX, SEQUENCE_MAX};
 use dfs_proto::msg::meta::{Op, OpReply, Step};
@@ -81,7 +82,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, steps: &[Step]) -> Res
             Ok(OpReply::Committed { files }) if !is_journaled => {
                 return Ok(OpReply::SequenceCommitted { grants, files });
             }
-            // It changes nothing, and whoever needs the proof asks for it again.
+            // A refused open changes nothing, and a client that needs the grant asks again.
             Err(Failure::Refused(_)) if matches!(step.op, Op::Open { .. }) => {}
             done => drop(done?),
         }
@@ -111,7 +112,8 @@ fn truncate(tx: &mut Tx<'_>, client: &Client<'_>, file: InodeId, op: &Op) -> Res
     Ok(OpReply::Done)
 }
 
-/// Whether a session may do this by itself: all that it reads and changes is in its copy of its private directories.
+/// Whether a session may perform this locally, because its copy of its delegated directories has every row that the
+/// operation reads and changes.
 pub(crate) fn may_be_step(op: &Op) -> bool {
     match op {
         Op::MakeMasked { .. }
@@ -124,7 +126,7 @@ pub(crate) fn may_be_step(op: &Op) -> bool {
         | Op::RemoveXattr { .. }
         | Op::Release { .. }
         | Op::Passed { .. } => true,
-        // The extents of its files a session does not have.
+        // A session does not have the extents of its files.
         Op::SetAttr { set, grant, .. } => set.size_bytes.is_none() && set.replication.is_none() && grant.is_none(),
         _ => false,
     }

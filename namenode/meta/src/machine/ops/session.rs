@@ -1,4 +1,4 @@
-//! Sessions: opened, closed in order, or expired with everything they leave behind.
+//! Opens, closes and expires sessions, and cleans up after them.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use crate::state::rows::session_journals::{SessionJournalRow, open_journal};
 use crate::state::rows::{self, ReplyRow, SessionInodesRow, SessionRow};
 use crate::state::view::Fault;
 
-/// In bytes; it is shown to people and kept as long as the session.
+/// The longest description, in bytes. It is shown to users, and stored for the life of the session.
 const DESCRIPTION_MAX: usize = 255;
 
 pub(crate) fn open(tx: &mut Tx<'_>, now: Timestamp, description: &str, holder: NodeId) -> Result<Reply, Failure> {
@@ -52,8 +52,8 @@ pub(crate) fn close(tx: &mut Tx<'_>, session: SessionId) -> Result<OpReply, Fail
     Ok(OpReply::Done)
 }
 
-/// Ends sessions that were not renewed. One that has ended already is passed over, and so is one with a journal:
-/// `ReplaySession` ends that.
+/// Ends sessions that were not renewed. Skips those that have ended already, and those with a journal, which
+/// `ReplaySession` ends.
 pub(crate) fn expire(tx: &mut Tx<'_>, sessions: &[SessionId]) -> Result<Reply, Failure> {
     for session in sessions {
         if rows::session(tx.view(), *session)?.is_some() && open_journal(tx.view(), *session)?.is_none() {
@@ -65,8 +65,8 @@ pub(crate) fn expire(tx: &mut Tx<'_>, sessions: &[SessionId]) -> Result<Reply, F
     Ok(Reply::Done)
 }
 
-/// Seals what the session has open at the committed lengths, gives up what it held, forgets its replies. Journals stay open:
-/// what they end with is still to be found out (`RollForward`).
+/// Seals the session's open chunks at their committed lengths, releases what it held, and deletes its replies. Journals
+/// stay open, because their length is not known until `RollForward`.
 fn end(tx: &mut Tx<'_>, session: SessionId) -> Result<(), Failure> {
     let journals: BTreeSet<ChunkId> = {
         let journals = rows::journals(tx.view())?.into_iter();

@@ -16,7 +16,7 @@ use crate::state::rows::session_journals::{SessionJournalRow, open_journal};
 #[derive(Clone, PartialEq, Serialize, Deserialize, Debug)]
 pub struct Record {
     pub number: u64,
-    /// Its end in the chunk, which lies behind its data.
+    /// The record's end in the chunk, which lies after its data.
     pub end: u32,
     pub steps: Vec<Step>,
 }

@@ -1,4 +1,4 @@
-//! SetAttr: chmod, chown, truncate, utimes and the number of copies, by Linux's rules.
+//! SetAttr: chmod, chown, truncate, utimes and the replication, by Linux's rules.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ use crate::machine::{chunks, grants, hashes, rules, tree, xattrs};
 use crate::state::rows::truncations::TruncationRow;
 use crate::state::rows::{self, ChunkRow, Content, FileSpan, InodeRow};
 
-/// `granted`: the request brings a write grant for this inode, which the leader has verified.
+/// `granted` means that the request has a write grant for this inode, which the leader has verified.
 pub(crate) fn apply(
     tx: &mut Tx<'_>,
     client: &Client<'_>,
@@ -68,7 +68,7 @@ pub(crate) fn continue_truncation(tx: &mut Tx<'_>, inode: InodeId) -> Result<(),
     apply(tx, &client, inode, &SetAttr { size_bytes: Some(size_bytes), ..SetAttr::default() }, true).map(drop)
 }
 
-/// Only root gives files away; an owner may choose among the groups it is in.
+/// Only root can change the owner. An owner may change the group to one of its own groups.
 fn change_owner(
     tx: &mut Tx<'_>,
     client: &Client<'_>,
@@ -116,7 +116,7 @@ fn change_mode(
     })
 }
 
-/// "Now" is for whoever may write; any other time for the owner.
+/// Any user with write permission may set the times to now. Only the owner may set other times.
 fn change_times(
     tx: &Tx<'_>,
     client: &Client<'_>,
@@ -163,7 +163,7 @@ fn require_owner_or_hadoop_writer(
     }
 }
 
-/// `false` if the file is only a piece shorter, because it has many extents.
+/// Returns `false` if the truncation is incomplete, because the file has many extents.
 fn change_size(
     tx: &mut Tx<'_>,
     client: &Client<'_>,
@@ -174,7 +174,7 @@ fn change_size(
     row: &mut InodeRow,
 ) -> Result<bool, Failure> {
     if !granted {
-        // By the bits as they were: a mode in the same request does not open the way for itself.
+        // Check against the earlier mode, so that a mode in the same request cannot permit the truncation.
         let before = tree::live_inode(tx.view(), inode)?;
         permission::require(tx.view(), inode, &before, client.caller, WRITE)?;
     }
@@ -215,8 +215,8 @@ fn change_size(
     Ok(true)
 }
 
-/// A piece is cut: the file is as after a truncation to where that ends. What else was asked for comes with the
-/// last piece.
+/// Stores a partial truncation. The file looks as if it had been truncated to the size reached so far. The request's
+/// other changes take effect with the last piece.
 fn part_cut(
     tx: &mut Tx<'_>,
     client: &Client<'_>,
@@ -229,7 +229,7 @@ fn part_cut(
     let mut row = InodeRow { content, version, mode, mtime: client.now, ctime: client.now, ..before };
     grants::content_changed(tx, inode, &mut row)?;
     if rules::hold(tx.view(), 1)? {
-        // What else was asked for may have changed both already.
+        // The request's other changes may already have changed both attributes, so make them match this row.
         xattrs::drop_capability(tx, inode, &mut row)?;
         xattrs::follow_mode(tx, inode, &mut row)?;
     }
@@ -237,8 +237,7 @@ fn part_cut(
     Ok(OpReply::Attr(row.attr(inode)))
 }
 
-/// A chunk has as many copies as the file that wants most of it. Runs when the inode's row is written
-/// but for this.
+/// A chunk's target is the highest replication among its files. This runs after all other changes to the inode's row.
 fn change_replication(
     tx: &mut Tx<'_>,
     client: &Client<'_>,
@@ -273,13 +272,14 @@ pub(crate) fn retarget(tx: &mut Tx<'_>, chunk: ChunkId, wanted: u8) -> Result<()
     let Some(mut row) = rows::chunk(tx.view(), chunk)? else { return Ok(()) };
     let (mut target, current) = (wanted, crate::machine::stripes::replication(tx.view(), chunk, &row)?);
     if wanted < current {
-        // Files of which only snapshots have bytes here may have wanted as many as there are.
-        // The same holds for a chunk that is retained for backups.
+        // The files whose bytes only snapshots still use may have needed the current target. The same holds for a chunk
+        // that is retained for backups.
         if rows::kept_of(tx.view(), chunk)?.is_some() || (row.is_sealed() && row.live_bytes == 0) {
             return Ok(());
         }
         target = target.max(protection::replication_floor(tx.view())?.min(current));
-        // Files that share a pack mostly want the same: the first one that keeps the target ends the walk.
+        // Files that share a chunk mostly have the same replication, so the scan ends at the first one that needs the
+        // current target.
         let mut fault = None;
         rows::chunk_files(tx.view(), chunk, &mut |inode, _| {
             match tree::existing(tx.view(), inode) {
@@ -322,7 +322,7 @@ mod tests {
         SetAttr { size_bytes: Some(size_bytes), ..SetAttr::default() }
     }
 
-    /// A file of user 5 in group 50, and a rig that acts for the user asked for.
+    /// A rig with a file that has this mode, and belongs to user 5 and group 50.
     fn users_file(bits: u16) -> (Rig, InodeId) {
         let mut rig = Rig::new();
         let file = rig.create(InodeId::ROOT, "f").inode;
@@ -338,7 +338,7 @@ mod tests {
         assert_eq!(kind_of(set(&mut rig, file, mode(0o777))), Some(ErrorKind::NotPermitted));
         rig.become_user(5, 50);
         assert_eq!(set(&mut rig, file, mode(0o12755)).unwrap().mode, 0o2755);
-        // Not in the file's group: no setgid.
+        // A caller outside the file's group cannot set the setgid bit.
         rig.become_user(5, 51);
         assert_eq!(set(&mut rig, file, mode(0o2755)).unwrap().mode, 0o755);
     }

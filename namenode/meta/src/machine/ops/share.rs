@@ -1,4 +1,4 @@
-//! Share: directories that were private to a session are everybody's, and so are files that had a journal.
+//! Share: a session returns its delegations on directories, and on files that had a journal.
 
 use dfs_proto::ErrorKind;
 use dfs_proto::InodeId;
@@ -21,7 +21,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, inodes: &[InodeId]) ->
         if rows::journal(tx.view(), *inode)?.is_some_and(|journal| journal.session == client.session) {
             tx.delete(JournalRow::key(*inode));
         }
-        // What is gone meanwhile, or was shared before, needs nothing.
+        // Skip inodes that are deleted, or whose delegation was returned already.
         let Some(mut row) = rows::inode(tx.view(), *inode)? else { continue };
         // The end of a file's journal must leave the file in the session's copy of its directory.
         if !matches!(row.content, Content::File { .. }) {

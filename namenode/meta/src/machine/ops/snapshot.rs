@@ -1,4 +1,5 @@
-//! Snapshots: one is a number and a name. What rows were is noted when they change (`Tx::note_past`).
+//! Takes and removes snapshots. A snapshot is only a number and a name; `Tx::note_past` saves the pre-images of rows
+//! when they change.
 
 use std::collections::BTreeSet;
 
@@ -18,8 +19,8 @@ use crate::machine::{feed, past, rules, tree};
 use crate::state::rows::{self, ExtentRow, InodeRow, PastRow, SnapshotRow, SnapshotsRow};
 use crate::state::view::{Fault, Table, View};
 
-/// Refused as `Private` while a file has a journal, unless it is to be taken `anyway`: what was synced of such a file is not
-/// in its rows yet.
+/// Refused as `Private` while a file has a journal, unless `anyway` is set, because the synced writes of such a file
+/// are not in its rows yet.
 pub(crate) fn take(tx: &mut Tx<'_>, wanted: &SnapshotRow, anyway: bool) -> Result<Reply, Failure> {
     tx.config()?;
     let SnapshotRow { name, taken, mark, .. } = wanted;
@@ -92,7 +93,7 @@ pub(crate) fn record(tx: &mut Tx<'_>, snapshot: SnapshotId, row: &SnapshotRow) -
     Ok(note(tx, SnapshotsRow { last: snapshot, newest: snapshot, count: before.count + 1, ..before })?)
 }
 
-/// Makes the directory in which snapshots have their names.
+/// Creates the directory that lists the snapshots.
 fn begin(tx: &mut Tx<'_>, now: Timestamp) -> Result<SnapshotsRow, Failure> {
     private::require_shared(tx.view(), InodeId::ROOT)?;
     let name = past::directory_name()?;
@@ -104,7 +105,7 @@ fn begin(tx: &mut Tx<'_>, now: Timestamp) -> Result<SnapshotsRow, Failure> {
     tx.totals.next_inode = InodeId(directory.0 + 1);
     tx.totals.counts.directories += 1;
     tx.put(InodeRow::key(directory), &InodeRow::empty_directory(InodeId::ROOT, 0o755, 0, now))?;
-    // Also has everybody hear of it who remembers that there is nothing of this name.
+    // Writing the root's row also invalidates the cached absence of this name.
     let root = tree::existing(tx.view(), InodeId::ROOT)?;
     tx.put(InodeRow::key(InodeId::ROOT), &InodeRow { nlink: root.nlink + 1, version: root.version + 1, ..root })?;
     let none = SnapshotId(0);
@@ -145,14 +146,14 @@ pub(crate) fn request_sweep(tx: &mut Tx<'_>, snapshot: SnapshotId) -> Result<(),
     Ok(note(tx, SnapshotsRow { removed: row.removed + 1, ..row })?)
 }
 
-/// Whoever looks at the rows later in the same batch has to see it as well.
+/// Stores the row, and updates the copy that later commands of the same batch use.
 fn note(tx: &mut Tx<'_>, row: SnapshotsRow) -> Result<(), Fault> {
     tx.snapshots = Some(row);
     tx.put(SnapshotsRow::key(), &row)
 }
 
-/// Forgets what rows were: these are keys of `Table::Past` that no snapshot needs. `swept` says of how many removed
-/// snapshots nothing is left then.
+/// Deletes pre-images. `keys` are keys of `Table::Past` that no snapshot needs. `swept` is the number of removed
+/// snapshots that are then fully cleaned up.
 pub(crate) fn forget(tx: &mut Tx<'_>, keys: &[Vec<u8>], swept: Option<u64>) -> Result<Reply, Failure> {
     if keys.len() > PAST_FORGOTTEN_MAX {
         return Err(refuse(ErrorKind::Malformed, "too many rows in one command"));
@@ -171,7 +172,7 @@ pub(crate) fn forget(tx: &mut Tx<'_>, keys: &[Vec<u8>], swept: Option<u64>) -> R
     }
     usage.settle(tx)?;
     for chunk in chunks {
-        // Files that have less copies by now were kept from saying so.
+        // The snapshots kept the target from following files whose replication was lowered.
         if rows::kept_of(tx.view(), chunk)?.is_none() {
             set_attr::retarget(tx, chunk, 1)?;
         }
@@ -186,7 +187,7 @@ pub(crate) fn forget(tx: &mut Tx<'_>, keys: &[Vec<u8>], swept: Option<u64>) -> R
 /// Refuses what would change a snapshot, or the names of snapshots.
 pub(crate) fn require_present(tx: &Tx<'_>, op: &Op, touched: &Touched<'_>) -> Result<(), Failure> {
     let Some(row) = tx.snapshots else { return Ok(()) };
-    // Locks change nothing, and of what is cloned from a snapshot only the copy is changed.
+    // Locks change nothing, and a clone from a snapshot changes only its destination.
     let changed: &[InodeId] = match op {
         Op::Lock { .. } | Op::LockFenced { .. } | Op::Unlock { .. } | Op::NoteReads { .. } | Op::Release { .. } => &[],
         Op::CloneRange { inode, .. } => std::slice::from_ref(inode),

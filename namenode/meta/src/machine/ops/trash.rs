@@ -1,5 +1,5 @@
-//! The trash: what would lose its last name gets another one there, and goes for good when it has had that for as long as
-//! an administrator wants.
+//! The trash. An inode that would lose its last name gets a new one there, and is purged after the retention time that
+//! the administrator has set.
 
 mod keep;
 pub(crate) mod restricted;
@@ -20,7 +20,7 @@ use crate::machine::{junctions, tree};
 use crate::state::rows::{self, Content, InodeRow, RECLAIM_QUEUE, TrashRow};
 use crate::state::view::Fault;
 
-/// Turns the trash on or off, or has things kept for another time.
+/// Turns the trash on or off, or changes its retention time.
 pub(crate) fn set(tx: &mut Tx<'_>, now: Timestamp, wanted: Trash) -> Result<Reply, Failure> {
     tx.config()?;
     if wanted.keep_s > TRASH_KEEP_MAX_S {
@@ -43,7 +43,7 @@ pub(crate) fn set(tx: &mut Tx<'_>, now: Timestamp, wanted: Trash) -> Result<Repl
     Ok(Reply::Done)
 }
 
-/// Refuses to remove or rename the trash itself. It goes when it is off and empty.
+/// Refuses to remove or rename the trash itself. The leader removes it when it is off and empty.
 pub(crate) fn require_other(tx: &Tx<'_>, inode: InodeId) -> Result<(), Failure> {
     match directory(tx) == Some(inode) {
         true => {
@@ -68,17 +68,17 @@ pub(crate) fn require_outside(tx: &Tx<'_>, parent: InodeId, row: &InodeRow) -> R
     }
 }
 
-/// Removes for good what has these names in the trash.
+/// Purges these entries of the trash.
 pub(crate) fn empty(tx: &mut Tx<'_>, now: Timestamp, entries: &[(InodeId, Name)]) -> Result<Reply, Failure> {
     let Some(trash) = directory(tx) else { return Ok(Reply::Done) };
-    // Who has any of it open the leader says a moment later.
+    // The leader decides afterwards which sessions have these files open.
     let knowledge = Some(Knowledge::UNDECIDED);
     let client =
         Client { session: RECLAIM_QUEUE, caller: &Caller::ROOT, now, knowledge, chosen: None, qualifier: None };
     for (parent, name) in entries.iter().take(TRASH_EMPTIED_MAX) {
         let Some(entry) = rows::dentry(tx.view(), *parent, name)? else { continue };
         let is_off = tx.trash.is_some_and(|row| row.wanted.keep_s == 0);
-        // It may have been put back since the leader looked, or the trash have been turned on again.
+        // Since the leader checked, the entry may have been restored, or the trash turned on again.
         let may_go = is_bin(tx, *parent, trash)? || (is_off && (*parent == trash || entry.inode == trash));
         let touched = Touched { names: vec![(*parent, name)], ..Touched::default() };
         if !may_go || !private::in_the_way(tx.view(), client.session, &touched)?.is_empty() {
@@ -116,7 +116,7 @@ pub(crate) fn is_any_bin(tx: &Tx<'_>, inode: InodeId) -> Result<bool, Fault> {
     directory(tx).map_or(Ok(false), |trash| is_bin(tx, inode, trash))
 }
 
-/// Whether what is removed is kept in this directory.
+/// Whether this directory is a bin, in which the trash keeps removed entries.
 fn is_bin(tx: &Tx<'_>, inode: InodeId, trash: InodeId) -> Result<bool, Fault> {
     let row = if inode == InodeId::ROOT { None } else { rows::inode(tx.view(), inode)? };
     Ok(row.is_some_and(|row| matches!(row.content, Content::Directory { parent, .. } if parent == trash)))
@@ -178,7 +178,7 @@ mod tests {
         rig
     }
 
-    /// What is in the trash of one owner, by the names that it had.
+    /// The entries in one owner's trash, by their former names.
     fn lying(rig: &Rig, uid: u32) -> Vec<(InodeId, Name, Removed)> {
         let trash = rig.lookup(ROOT, DIRECTORY).unwrap().inode;
         let Ok(bin) = rig.lookup(trash, &uid.to_string()) else { return Vec::new() };
@@ -344,11 +344,11 @@ mod tests {
         rig.create(dir, "inside");
         let trash = rig.lookup(ROOT, DIRECTORY).unwrap().inode;
         let mut entries = vec![(dir, name("inside")), (bin, directory), (bin, file), (InodeId(999), name("x"))];
-        // These go with the trash alone.
+        // These are removed only together with the trash itself.
         entries.extend([(trash, name("0")), (ROOT, name(DIRECTORY)), (ROOT, name("back"))]);
         rig.apply(Body::EmptyTrash { entries }).unwrap();
         assert!(rig.lookup(dir, "inside").is_ok() && rig.lookup(trash, "0").is_ok());
-        // Somebody may have the file open: that is for the leader to say.
+        // The leader must still decide whether a session has the file open.
         assert_eq!(rows::orphans(&rig.state, UNDECIDED, 9).unwrap().len(), 1);
     }
 
@@ -366,7 +366,7 @@ mod tests {
             rig.apply(Body::EmptyTrash { entries }).unwrap();
         }
         assert_eq!(kind_of(rig.lookup(ROOT, DIRECTORY)), Some(ErrorKind::NotFound));
-        // Something else may have its name by now.
+        // Another entry may have taken its name by now.
         rig.mkdir(ROOT, DIRECTORY);
         let on = Body::SetTrash(Trash { keep_s: 1, min_age_s: 0 });
         assert_eq!(kind_of(rig.apply(on.clone())), Some(ErrorKind::Exists));

@@ -1,4 +1,4 @@
-//! Unlink: a name that is no directory goes, and the file with its last name.
+//! Unlink: removes a name that is not a directory, and the file with its last name.
 
 use dfs_proto::msg::gateway::Condition;
 use dfs_proto::msg::meta::OpReply;

@@ -24,7 +24,7 @@ pub(crate) fn set(
     let space = Namespace::of(name)?;
     let mut row = tree::live_inode(tx.view(), inode)?;
     if let Namespace::Acl(which) = space {
-        // As in Linux, an ACL is set whether or not there is one.
+        // As in Linux, setting an ACL succeeds whether or not one exists.
         let acl = Acl::parse(value.as_bytes())?;
         return change_acl(tx, client, inode, row, which, acl);
     }
@@ -79,7 +79,7 @@ fn change_acl(
     changed(tx, client, inode, row)
 }
 
-/// `None` takes the list away; the mode stays as it is then.
+/// `None` removes the ACL, and leaves the mode unchanged.
 fn set_acl(
     tx: &mut Tx<'_>,
     client: &Client<'_>,

@@ -1,4 +1,4 @@
-//! The index of past rows by snapshot, which tells what the removal of a snapshot can make obsolete.
+//! The index of pre-images by snapshot, which shows what the removal of a snapshot can make obsolete.
 //!
 //! It covers the snapshots that were taken under rules 5. See CONSISTENCY.md, section 7.2.
 
@@ -43,7 +43,7 @@ pub(crate) fn swept(tx: &mut Tx<'_>, removals: u64) -> Result<(), Fault> {
     Ok(())
 }
 
-/// A past row for this key has been saved for the snapshot `newest`.
+/// A pre-image for this key has been saved for the snapshot `newest`.
 pub(crate) fn add(
     tx: &mut Tx<'_>,
     table: Table,
@@ -75,7 +75,7 @@ pub(crate) fn insert(tx: &mut Tx<'_>, snapshot: SnapshotId, past_key: &[u8]) -> 
     }
 }
 
-/// The past row with this key is deleted.
+/// The pre-image with this key is deleted.
 pub(crate) fn remove(tx: &mut Tx<'_>, past_key: &[u8]) -> Result<(), Fault> {
     let (_, snapshot) = PastRow::parts(past_key)?;
     if covers(tx.view(), snapshot)? {
@@ -109,7 +109,7 @@ pub(super) fn affected(
 /// A group and a key of `Table::Past`.
 pub(crate) type Position = (SnapshotId, Vec<u8>);
 
-/// A page of the past rows of one table in the groups before `end`, and where the next page begins. It seeks over the
+/// A page of the pre-images of one table in the groups before `end`, and where the next page begins. It seeks over the
 /// rows of other tables, and reads at most `limit` rows.
 pub(crate) fn rows_of(
     view: &dyn View,

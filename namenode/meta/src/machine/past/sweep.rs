@@ -1,4 +1,4 @@
-//! Finds the past rows that no snapshot needs: after a removal, and outside the roots of partial snapshots.
+//! Finds the pre-images that no snapshot needs: after a removal, and outside the roots of partial snapshots.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,7 +8,7 @@ use super::{Named, Past, index};
 use crate::state::rows::{self, PastIndexRow, PastRow, SnapshotsRow};
 use crate::state::view::{Fault, Table, View};
 
-/// The position of a search for obsolete past rows.
+/// The position of a search for obsolete pre-images.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Swept {
     /// What remains to be examined; `None` before the first page.
@@ -24,7 +24,7 @@ struct KeyRange {
 }
 
 impl Swept {
-    /// A search through all past rows.
+    /// A search through all pre-images.
     pub fn everything() -> Swept {
         Swept { ranges: Some([KeyRange { table: Table::Past, start: Vec::new(), end: vec![u8::MAX] }].into()) }
     }
@@ -55,11 +55,11 @@ impl Swept {
     }
 }
 
-/// Examines the next `limit` past rows that a removal may have made obsolete. Returns the keys of those that no snapshot
-/// needs, and whether the search is complete.
+/// Examines the next `limit` pre-images that a removal may have made obsolete. Returns the keys of those that no
+/// snapshot needs, and whether the search is complete.
 ///
-/// A row that was saved for one snapshot also serves the earlier ones, back to the previous past row of the same key. They
-/// need it if its inode had a name then.
+/// A pre-image that was saved for one snapshot also serves the earlier ones, back to the previous pre-image of the same
+/// key. They need it if its inode had a name then.
 pub fn needless(view: &dyn View, limit: usize, swept: &mut Swept) -> Result<(Vec<Vec<u8>>, bool), Fault> {
     let live: Vec<SnapshotId> = rows::snapshots(view)?.into_iter().map(|(snapshot, _)| snapshot).collect();
     if swept.ranges.is_none() {
@@ -70,7 +70,7 @@ pub fn needless(view: &dyn View, limit: usize, swept: &mut Swept) -> Result<(Vec
     Ok((obsolete(view, page, &live)?, is_last))
 }
 
-/// The recurring search for past extents of files that no snapshot covers.
+/// The recurring search for pre-images of extents whose files no snapshot covers.
 #[derive(Clone, Debug, Default)]
 pub struct Uncovered {
     /// The snapshots at the start of the latest pass.

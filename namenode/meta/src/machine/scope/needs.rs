@@ -64,7 +64,7 @@ impl Needs {
             | Op::CloneRange { .. }
             | Op::BeginJournal { .. }
             | Op::NoteReads { .. } => Needs::writes([]),
-            // Each step of a sequence is checked when its turn comes.
+            // Each step of a batch is checked when its turn comes.
             Op::AllocateChunks { .. } | Op::Reserve { .. } | Op::Sequence { .. } => Needs::writes([]),
             // These give up what the session holds.
             Op::Release { .. } | Op::Unlock { .. } | Op::Share { .. } | Op::Return { .. } | Op::CloseSession => {

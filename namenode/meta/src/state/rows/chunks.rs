@@ -1,4 +1,4 @@
-//! Chunks, where their replicas are, and which files they serve.
+//! Chunks, their replicas, and the files that use them.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -15,12 +15,12 @@ use crate::state::view::{Change, Fault, Table, View};
 pub struct ChunkRow {
     pub state: ChunkState,
     pub epoch: Epoch,
-    /// Committed bytes. Never shrinks, and once sealed changes only if no disk has the end (`CutChunk`): then what was
-    /// committed behind it is told by the chunk's [`LostEndRow`].
+    /// The committed length. It never shrinks, except that `CutChunk` shortens a sealed chunk whose end is on no disk.
+    /// The chunk's [`LostEndRow`] then records the committed bytes that were lost.
     pub len: u32,
-    /// Sum of the lengths of the extents that name it. More than `len` if files share bytes.
+    /// The total length of the extents that refer to the chunk. It can exceed `len` if files share bytes.
     pub live_bytes: u64,
-    /// Copies wanted: at least the highest replication among the files that use it.
+    /// The wanted number of replicas: at least the highest replication among the files that use the chunk.
     pub target: u8,
     /// The replicas that count. Each has every byte below `len`, unless its disk lost it.
     pub replicas: Vec<NodeId>,
@@ -32,8 +32,8 @@ pub enum ChunkState {
     Open { session: SessionId },
     /// Immutable.
     Sealed,
-    /// Its nodes put it together from pieces of other chunks, which its [`CompactionRow`](super::CompactionRow) names.
-    /// Nobody appends, no extent names it, and its length is that of the pieces from the start.
+    /// A compaction is writing the chunk from pieces of other chunks, which its [`CompactionRow`](super::CompactionRow)
+    /// lists. It takes no appends, and no extent refers to it. Its length is that of the pieces from the start.
     Gathering,
 }
 
@@ -44,12 +44,12 @@ impl ChunkRow {
         self.state == ChunkState::Sealed
     }
 
-    /// Whether the repair worker has something to do even when every node is well.
+    /// Whether the chunk needs repair even if every datanode is healthy.
     pub fn needs_attention(&self) -> bool {
         self.is_sealed() && self.replicas.len() != usize::from(self.target) && !self.is_written_off()
     }
 
-    /// Whether an administrator has accepted the loss of all its bytes. The row stays while extents name it.
+    /// Whether an administrator has accepted the loss of all its bytes. The row stays while extents refer to it.
     pub fn is_written_off(&self) -> bool {
         self.is_sealed() && self.len == 0 && self.replicas.is_empty()
     }
@@ -57,7 +57,7 @@ impl ChunkRow {
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ChunkFileRow {
-    /// Bytes of the chunk that the file uses; a row with 0 does not exist.
+    /// The bytes of the chunk that the file uses. The row is deleted at 0.
     pub bytes: u64,
 }
 
@@ -66,8 +66,8 @@ row!(ChunkFileRow in ChunkFiles, key(chunk: ChunkId, inode: InodeId) = [chunk, i
 /// A sealed chunk whose end no disk had.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct LostEndRow {
-    /// Bytes behind `ChunkRow::len` that were committed: extents may name them, and nobody can read them. A row with 0
-    /// does not exist.
+    /// The committed bytes beyond `ChunkRow::len`. Extents may refer to them, but they cannot be read. The row is
+    /// deleted at 0.
     pub lost: u32,
 }
 
@@ -89,7 +89,7 @@ impl NodeChunkRow {
     }
 }
 
-/// XOR of `replica_digest` over the node's sealed replicas of one shard; a row with 0 does not exist.
+/// The XOR of `replica_digest` over the datanode's sealed replicas in one shard. The row is deleted at 0.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct NodeDigestRow {
     pub digest: u64,
@@ -107,7 +107,7 @@ impl NodeDigestRow {
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct DatanodeRow {
-    /// Where its data plane is reached.
+    /// The address of its data plane.
     pub addr: SocketAddr,
 }
 
@@ -164,17 +164,17 @@ pub fn chunk_files_from(view: &dyn View, chunk: ChunkId, first: InodeId, limit: 
     found.into_iter().take(limit).collect()
 }
 
-/// How many committed bytes behind the chunk's end are lost: 0 for nearly every chunk.
+/// The number of committed bytes that were lost from the chunk's end. It is 0 for nearly every chunk.
 pub fn lost_end(view: &dyn View, chunk: ChunkId) -> Result<u32, Fault> {
     Ok(get(view, &LostEndRow::key(chunk))?.map_or(0, |row| row.lost))
 }
 
-/// The chunks whose ends were cut off, with the bytes that were.
+/// The chunks that have lost their end, with the number of lost bytes.
 pub fn lost_ends(view: &dyn View) -> Result<BTreeMap<ChunkId, u32>, Fault> {
     collect_rows(view, &[], usize::MAX, |chunk, row: LostEndRow| (ChunkId(chunk), row.lost))
 }
 
-/// The files that use a chunk with how many bytes of it, until `visit` says false.
+/// Visits the files that use a chunk, each with the bytes that it uses, until `visit` returns false.
 pub fn chunk_files(view: &dyn View, chunk: ChunkId, visit: &mut dyn FnMut(InodeId, u64) -> bool) -> Result<(), Fault> {
     let mut fault = None;
     scan_prefix::<ChunkFileRow>(
@@ -203,7 +203,7 @@ pub fn node_chunks_of_shard(view: &dyn View, node: NodeId, shard: usize) -> Resu
     Ok(found.into_iter().map(ChunkId).collect())
 }
 
-/// What the node's sealed replicas must add up to, for each of the `DIGEST_SHARDS` shards.
+/// The expected digest of the datanode's sealed replicas, for each of the `DIGEST_SHARDS` shards.
 pub fn node_digests(view: &dyn View, node: NodeId) -> Result<Vec<u64>, Fault> {
     let mut digests = vec![0; DIGEST_SHARDS];
     scan_prefix::<NodeDigestRow>(view, &node.0.to_be_bytes(), &mut |key, row| {
@@ -231,7 +231,7 @@ pub fn datanodes(view: &dyn View) -> Result<Vec<(NodeId, DatanodeRow)>, Fault> {
     collect_rows(view, &[], usize::MAX, |node, row: DatanodeRow| (NodeId(node), row))
 }
 
-/// Sealed chunks whose number of replicas differs from what is wanted, at most `limit`, by id.
+/// At most `limit` sealed chunks whose number of replicas differs from their target, by ID.
 pub fn attention(view: &dyn View, limit: usize) -> Result<Vec<ChunkId>, Fault> {
     Ok(numbers::<AttentionRow>(view, &[], 0, limit)?.into_iter().map(ChunkId).collect())
 }

@@ -1,4 +1,4 @@
-//! Rows of which there is one: configuration, keys, totals.
+//! Singleton rows, such as the configuration, the keys and the totals.
 
 use dfs_proto::msg::admin::{Balance, Counts, Trash};
 use dfs_proto::{CapabilityKey, ChunkId, ClusterId, InodeId, NodeId, SessionId};
@@ -7,15 +7,15 @@ use serde::{Deserialize, Serialize};
 use super::{get, row};
 use crate::state::view::{Fault, View};
 
-/// What genesis fixed. Its row exists exactly if the cluster does.
+/// The configuration from genesis. The row exists if and only if the cluster does.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Config {
     pub cluster: ClusterId,
-    /// Copies that new files get unless they say otherwise.
+    /// The default replication of new files.
     pub default_replication: u8,
-    /// Copies that a write must have before it is acknowledged.
+    /// The replicas that a write must reach before it is acknowledged.
     pub min_copies: u8,
-    /// A session ends when it has not been renewed for so long.
+    /// A session ends if it is not renewed for this long.
     pub lease_ms: u64,
 }
 
@@ -34,7 +34,7 @@ impl CapabilityKeys {
     }
 }
 
-/// Live counters and the next id of each kind. Ids are only counted up, so none is used twice.
+/// The current counts, and the next ID of each kind. IDs only increase, so none is used twice.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Totals {
     pub counts: Counts,
@@ -56,14 +56,14 @@ impl Default for Totals {
 
 row!(Totals in Counters, key() = [b"totals"]);
 
-/// Every number that a namenode of this cluster has or had, in order.
+/// Every namenode ID that this cluster has used, in order.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct NamenodeIds(pub Vec<NamenodeIdRow>);
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct NamenodeIdRow {
     pub node: NodeId,
-    /// The number drawn when its data folder was made: tells that folder from an empty one under the same name.
+    /// The random ID of its data directory, which distinguishes that directory from an empty one at the same path.
     pub disk: u64,
     /// It was removed from the group.
     pub retired: bool,
@@ -71,13 +71,13 @@ pub struct NamenodeIdRow {
 
 row!(NamenodeIds in Counters, key() = [b"namenodes"]);
 
-/// What an administrator has said about moving chunks from full datanodes to empty ones.
+/// The administrator's settings for balancing.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct BalanceRow(pub Balance);
 
 row!(BalanceRow in Counters, key() = [b"balance"]);
 
-/// What an administrator has said about what is removed, and the directory `/.trash`, where it is kept.
+/// The administrator's settings for the trash, and the inode of `/.trash`.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct TrashRow {
     pub wanted: Trash,
@@ -104,7 +104,7 @@ pub struct RevokedRow(pub Vec<NodeId>);
 
 row!(RevokedRow in Counters, key() = [b"revoked"]);
 
-/// 0 until a leader has put later ones in force.
+/// The rules in force. They are 0 until a leader sets later ones.
 pub fn rules(view: &dyn View) -> Result<u32, Fault> {
     Ok(get(view, &RulesRow::key())?.unwrap_or_default().0)
 }
@@ -113,17 +113,17 @@ pub fn revoked(view: &dyn View) -> Result<Vec<NodeId>, Fault> {
     Ok(get(view, &RevokedRow::key())?.unwrap_or_default().0)
 }
 
-/// The default until somebody has said otherwise.
+/// The settings for balancing, or the defaults if none were set.
 pub fn balance(view: &dyn View) -> Result<Balance, Fault> {
     Ok(get(view, &BalanceRow::key())?.map(|BalanceRow(balance)| balance).unwrap_or_default())
 }
 
-/// `None` until somebody has wanted a trash.
+/// `None` until the trash has been turned on.
 pub fn trash(view: &dyn View) -> Result<Option<TrashRow>, Fault> {
     get(view, &TrashRow::key())
 }
 
-/// Without those that the group was formed with until they have told their disks.
+/// The founding members are missing until they have reported their disks.
 pub fn namenode_ids(view: &dyn View) -> Result<NamenodeIds, Fault> {
     Ok(get(view, &NamenodeIds::key())?.unwrap_or_default())
 }

@@ -1,4 +1,4 @@
-//! What chunks are gathered from.
+//! The plans of the compactions in progress.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +9,10 @@ use serde::{Deserialize, Serialize};
 use super::{collect_rows, get, row};
 use crate::state::view::{Fault, View};
 
-/// The map from the sources into the new chunk, which is the key: the pieces lie in it one behind the other.
+/// Maps the sources into the new chunk, whose ID is the key. The pieces follow each other in that chunk.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct CompactionRow {
-    /// As they were when the compaction began. By now they may be cut, or gone.
+    /// The sources with their epochs when the compaction began. They may have been truncated or deleted since.
     pub sources: Vec<(ChunkId, Epoch)>,
     pub pieces: Vec<Piece>,
 }
@@ -20,7 +20,7 @@ pub struct CompactionRow {
 row!(CompactionRow in Compactions, key(chunk: ChunkId) = [chunk]);
 
 impl CompactionRow {
-    /// In all pieces.
+    /// The total length of the pieces.
     pub fn bytes(&self) -> u64 {
         self.pieces.iter().map(|piece| u64::from(piece.len)).sum()
     }
@@ -30,7 +30,7 @@ pub fn compaction(view: &dyn View, chunk: ChunkId) -> Result<Option<CompactionRo
     get(view, &CompactionRow::key(chunk))
 }
 
-/// All compactions under way, by the chunk that is gathered.
+/// All compactions in progress, by their new chunk.
 pub fn compactions(view: &dyn View) -> Result<BTreeMap<ChunkId, CompactionRow>, Fault> {
     collect_rows(view, &[], usize::MAX, |chunk, row: CompactionRow| (ChunkId(chunk), row))
 }

@@ -1,4 +1,4 @@
-//! What datanodes are meant to do.
+//! The admin states of datanodes.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{collect_rows, get, row};
 use crate::state::view::{Fault, View};
 
-/// A node without a row serves.
+/// A datanode without a row is serving.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct DutyRow {
     pub duty: Duty,
@@ -21,7 +21,7 @@ pub fn duty(view: &dyn View, node: NodeId) -> Result<Duty, Fault> {
     Ok(get(view, &DutyRow::key(node))?.map_or(Duty::Serving, |row| row.duty))
 }
 
-/// The duties of all nodes that do not simply serve, those of removed ones included.
+/// The admin states of all datanodes that are not serving, including the removed ones.
 pub fn duties(view: &dyn View) -> Result<BTreeMap<NodeId, Duty>, Fault> {
     collect_rows(view, &[], usize::MAX, |node, row: DutyRow| (NodeId(node), row.duty))
 }

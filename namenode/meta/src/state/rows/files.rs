@@ -7,7 +7,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::{Key, Row, decode, get, number_at, pair, prefix_end, row, scan, scan_prefix};
 use crate::state::view::{Fault, Table, View};
 
-/// Cookies below this are the mount's own: `.` and `..`.
+/// Lower cookies are reserved for the mount's `.` and `..`.
 pub const FIRST_COOKIE: u64 = 3;
 
 /// Shown as the size of a directory, as most file systems do.
@@ -27,7 +27,8 @@ pub struct InodeRow {
     /// Raised by every change of a file's bytes or of a directory's entries.
     pub version: u64,
     pub content: Content,
-    /// With `nlink` 0: the first of those that hold it, or `RECLAIM_QUEUE`. Ties the row to its `Orphans` rows.
+    /// Set while `nlink` is 0: the first session that holds the inode, or `RECLAIM_QUEUE`. It ties the row to its
+    /// `Orphans` rows.
     pub orphan: Option<SessionId>,
     /// Which kinds of extended attributes it has in `Xattrs`.
     pub xattrs: XattrKinds,
@@ -54,7 +55,7 @@ impl<'de> Deserialize<'de> for InodeRow {
     }
 }
 
-/// What only inodes of one kind have.
+/// The fields that depend on the kind of inode.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 #[serde(from = "Stored", into = "Stored")]
 pub enum Content {
@@ -62,15 +63,16 @@ pub enum Content {
         size_bytes: u64,
         /// Sum of the extents' lengths.
         mapped_bytes: u64,
-        /// Copies wanted of each of its chunks.
+        /// The wanted number of replicas for each of its chunks.
         replication: u8,
     },
     Directory {
         /// The root is its own parent.
         parent: InodeId,
-        /// Given to the next entry; counts up only, so a cookie never means two entries.
+        /// The cookie of the next entry. It only increases, so no cookie is used for two entries.
         next_cookie: u64,
-        /// While this session lives nobody else may see the directory: it changes it without asking (see `private`).
+        /// The session to which the directory is delegated. While that session exists, it changes the directory locally
+        /// and no other may see it; see `private`.
         private: Option<SessionId>,
     },
     Symlink {
@@ -82,8 +84,8 @@ pub enum Content {
     },
 }
 
-/// `Content` as it is in a row: a private directory is a kind of its own, so that rows from before there were any are
-/// read as they are.
+/// The stored form of `Content`. A delegated directory is a variant of its own, so that rows from before delegations
+/// still decode.
 #[derive(Serialize, Deserialize)]
 enum Stored {
     File { size_bytes: u64, mapped_bytes: u64, replication: u8 },
@@ -139,7 +141,7 @@ impl Content {
 row!(InodeRow in Inodes, key(inode: InodeId) = [inode]);
 
 impl InodeRow {
-    /// A directory that no client has asked for: of group 0, and private to no session.
+    /// A directory that the namenodes create themselves. Its GID is 0, and it is not delegated.
     pub(crate) fn empty_directory(parent: InodeId, mode: u16, uid: u32, now: Timestamp) -> InodeRow {
         InodeRow {
             mode,
@@ -157,7 +159,7 @@ impl InodeRow {
         }
     }
 
-    /// The inode whose row has this key; `None` for bytes that are no key.
+    /// The inode whose row has this key; `None` for an invalid key.
     pub fn inode_of_key(key: &[u8]) -> Option<InodeId> {
         key.try_into().ok().map(|bytes| InodeId(u64::from_be_bytes(bytes)))
     }
@@ -170,7 +172,7 @@ impl InodeRow {
         matches!(self.content, Content::Directory { .. })
     }
 
-    /// The session that alone may see the directory, if it lives.
+    /// The session to which the directory is delegated. The delegation is void if that session has ended.
     pub fn private(&self) -> Option<SessionId> {
         match self.content {
             Content::Directory { private, .. } => private,
@@ -178,7 +180,7 @@ impl InodeRow {
         }
     }
 
-    /// Where its extents are; nowhere, if it is no regular file.
+    /// The range in which its extents lie. It is empty unless the inode is a regular file.
     pub fn span(&self, inode: InodeId) -> FileSpan {
         let size_bytes = if let Content::File { size_bytes, .. } = self.content { size_bytes } else { 0 };
         FileSpan { inode, size_bytes }
@@ -231,7 +233,7 @@ pub struct DirIndexRow {
 
 row!(DirIndexRow in DirIndex, key(parent: InodeId, cookie: u64) = [parent, cookie]);
 
-/// An extent without what its key says: the inode and the end of the file range.
+/// An extent without the fields in its key, which are the inode and the end of the file range.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct ExtentRow {
     pub chunk: ChunkId,
@@ -248,7 +250,7 @@ impl ExtentRow {
         ExtentRow::key_at(inode, extent.file_end())
     }
 
-    /// Of the extent that ends at this offset in the file.
+    /// The key of the extent that ends at this file offset.
     pub fn key_at(inode: InodeId, file_end: u64) -> Key<ExtentRow> {
         Key::new(pair(inode.0, file_end))
     }
@@ -362,8 +364,8 @@ pub fn has_entries(view: &dyn View, parent: InodeId) -> Result<bool, Fault> {
     Ok(!list_dir(view, parent, 0, 1)?.is_empty())
 }
 
-/// Where the extents of an inode can be: none ends behind the file's size. What was there once is not looked at,
-/// because rows that were deleted take as long as others until the database has tidied up.
+/// The range in which an inode's extents can lie: none ends beyond the file's size. Scans stop there, because deleted
+/// rows take as long to scan as live ones until RocksDB compacts them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FileSpan {
     pub inode: InodeId,
@@ -371,14 +373,14 @@ pub struct FileSpan {
 }
 
 impl FileSpan {
-    /// The keys of extents that end behind `offset`; `None` if there can be none.
+    /// The key range of the extents that end after `offset`; `None` if there can be none.
     fn keys_past(self, offset: u64) -> Option<(Vec<u8>, Vec<u8>)> {
         let (start, end) = (offset.checked_add(1)?, self.size_bytes.saturating_add(1));
         (start < end).then(|| (pair(self.inode.0, start), pair(self.inode.0, end)))
     }
 }
 
-/// Extents of a file that end behind `offset`, in order, until `visit` says false.
+/// Visits a file's extents that end after `offset`, in order, until `visit` returns false.
 pub fn extents_past(
     view: &dyn View,
     file: FileSpan,
@@ -399,7 +401,7 @@ pub fn extents_past(
     fault.map_or(Ok(()), Err)
 }
 
-/// Extents of a file that end behind `offset`, from the last to the first, until `visit` says false.
+/// Visits a file's extents that end after `offset`, from the last to the first, until `visit` returns false.
 pub fn extents_back(
     view: &dyn View,
     file: FileSpan,
@@ -457,7 +459,7 @@ mod tests {
         assert_eq!(extents_touching(&view, file, 95, u64::MAX).unwrap().len(), 1);
         assert_eq!(found, 16);
         assert_eq!(*view.ends.borrow(), vec![pair(inode.0, 101); 3]);
-        // Where nothing can be, nothing is looked for.
+        // No scan looks beyond the file's size.
         extents_past(&view, file, 100, &mut |_| panic!("behind the end")).unwrap();
         extents_back(&view, span_of(&rig, InodeId::ROOT), 0, &mut |_| panic!("in a directory")).unwrap();
         assert_eq!(view.ends.borrow().len(), 3);

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use super::row;
 use crate::state::view::{Fault, View};
 
-/// The session that gets the nameless files of the one in the key when that ends. They cannot move earlier, because
-/// the replay of its journal can add to them.
+/// The session that gets the unlinked files of the one in the key when that ends. They cannot move earlier, because the
+/// replay of its journal can add to them.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct HeirRow(pub SessionId);
 

@@ -6,13 +6,13 @@ use serde::{Deserialize, Serialize};
 use super::{collect_rows, get, row};
 use crate::state::view::{Fault, View};
 
-/// As long as it is there nobody but the session may see or change the file, which is the key. That holds when the session
-/// has ended, too: until what is in the journal is in the file.
+/// The delegation of the file in the key. While the row exists, no other session may see or change the file. That also
+/// holds after the session has ended, until its journal is replayed.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct JournalRow {
     pub session: SessionId,
-    /// The chunk with the notes. It is open for the session, or was sealed or deleted since: then it has no note that
-    /// counts. `ChunkId::NONE` if the delegation has no journal.
+    /// The chunk with the journal records. It is open for the session; once it is sealed or deleted, none of its
+    /// records count. `ChunkId::NONE` if the delegation has no journal.
     pub chunk: ChunkId,
 }
 

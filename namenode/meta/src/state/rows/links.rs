@@ -38,7 +38,7 @@ pub fn of(view: &dyn View, inode: InodeId, limit: usize) -> Result<Vec<Position>
     found.into_iter().collect()
 }
 
-/// The directories in which an inode has a name now, or for which a past row records one.
+/// The directories in which an inode has a name now, or in which a pre-image records one.
 pub fn parents_ever(view: &dyn View, inode: InodeId) -> Result<BTreeSet<InodeId>, Fault> {
     let mut found: BTreeSet<_> = of(view, inode, usize::MAX)?.into_iter().map(|(parent, _)| parent).collect();
     let prefix = [Table::Links.past_code().as_slice(), &inode.0.to_be_bytes()].concat();

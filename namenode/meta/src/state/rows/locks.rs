@@ -1,4 +1,4 @@
-//! Locks of files, and how many of them each session has.
+//! Advisory locks, and the number that each session has.
 
 use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
 use dfs_proto::{InodeId, SessionId};
@@ -8,10 +8,10 @@ use super::{Key, Row, get, number_at, numbers, pair, row, scan_prefix};
 use crate::state::locks::Held;
 use crate::state::view::{Fault, Table, View};
 
-/// In a [`SessionLocksRow`]'s key: the session's locks in all. No inode has this number.
+/// In the key of a [`SessionLocksRow`], selects the session's total. No inode has this number.
 pub const ALL_INODES: InodeId = InodeId(0);
 
-/// One locked range of one owner. What the key says is not said again.
+/// One locked range of one owner, without the fields in its key.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct LockRow {
     pub last: u64,
@@ -40,7 +40,7 @@ impl LockRow {
         Key::new(key)
     }
 
-    /// What a row and its key say, with the inode.
+    /// Combines a row and its key into the inode and its lock.
     pub fn held(&self, key: &[u8]) -> Result<(InodeId, Held), Fault> {
         let number = |at| number_at(Table::Locks, key, at);
         let space = match key.get(16) {
@@ -56,7 +56,7 @@ impl LockRow {
     }
 }
 
-/// How many locks a session has on one inode (`ALL_INODES`: on all). None: no row.
+/// The number of locks that a session has on one inode, or on all of them for `ALL_INODES`. The row is deleted at 0.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct SessionLocksRow {
     pub locks: u64,
@@ -74,7 +74,7 @@ pub fn locks(view: &dyn View, inode: InodeId) -> Result<Vec<Held>, Fault> {
     found.into_iter().collect()
 }
 
-/// How many locks a session has on an inode, or in all.
+/// The number of locks that a session has on an inode, or in total.
 pub fn session_locks(view: &dyn View, session: SessionId, inode: InodeId) -> Result<u64, Fault> {
     Ok(get(view, &SessionLocksRow::key(session, inode))?.map_or(0, |row| row.locks))
 }

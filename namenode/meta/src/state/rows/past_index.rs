@@ -1,4 +1,4 @@
-//! The three kinds of rows of the index of past rows. `crate::machine::past::index` maintains them.
+//! The three kinds of rows in the index of pre-images. `crate::machine::past::index` maintains them.
 
 use dfs_proto::SnapshotId;
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,7 @@ pub struct IndexedFromRow(pub SnapshotId);
 
 row!(IndexedFromRow in PastIndex, key() = [INDEXED_FROM]);
 
-/// A removed snapshot whose past rows have not been examined yet.
+/// A removed snapshot whose pre-images have not been examined yet.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct RemovedSnapshotRow(pub SnapshotId);
 
@@ -26,7 +26,7 @@ row! {
     RemovedSnapshotRow in PastIndex, key(removal: u64) = [REMOVED, removal]
 }
 
-/// A past row exists. Its group is normally the snapshot that it was saved for.
+/// Records that a pre-image exists. Its group is normally the snapshot that it was saved for.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct PastIndexRow;
 

@@ -1,4 +1,4 @@
-//! Sessions and what hangs on them.
+//! Sessions, and the rows that belong to them.
 
 use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{ChunkId, InodeId, NodeId, RequestId, SessionId, Timestamp, WireError};
@@ -7,33 +7,33 @@ use serde::{Deserialize, Serialize};
 use super::{collect_rows, get, number_at, numbers, pair, row, scan};
 use crate::state::view::{Fault, Table, View};
 
-/// Owns the nameless inodes that nobody holds any more. No session has this number.
+/// Owns the unlinked inodes that no session holds any more. No session has this ID.
 pub const RECLAIM_QUEUE: SessionId = SessionId(0);
 
-/// Holds the nameless inodes of which the leader does not know yet who has them open. No session has this
-/// number.
+/// Holds the unlinked inodes for which the leader does not know yet which sessions have them open. No session has this
+/// ID.
 pub const UNDECIDED: SessionId = SessionId(u64::MAX);
 
-/// A live session; the row goes when it ends. Renewals are soft state of the leader and not kept here.
+/// A live session. The row is deleted when the session ends. Renewals are the leader's soft state, and are not stored.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct SessionRow {
     pub description: String,
-    /// Number of the client's certificate.
+    /// The ID of the client's certificate.
     pub holder: NodeId,
     pub opened: Timestamp,
-    /// Requests with lower numbers have been answered and their replies forgotten.
+    /// Requests with lower numbers have been answered, and their stored replies deleted.
     pub acked_below: u64,
 }
 
 row!(SessionRow in Sessions, key(session: SessionId) = [session]);
 
-/// The chunk is open and this session's.
+/// The session has this chunk open.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct SessionChunkRow;
 
 row!(SessionChunkRow in SessionChunks, key(session: SessionId, chunk: ChunkId) = [session, chunk]);
 
-/// Numbers of inodes, reserved for the session: `next` up to `end`, which is not among them, are not given out yet.
+/// Inode numbers that the session has reserved. Those in `next..end` are still unused.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct SessionInodesRow {
     pub next: InodeId,
@@ -42,7 +42,7 @@ pub struct SessionInodesRow {
 
 row!(SessionInodesRow in SessionInodes, key(session: SessionId, first: InodeId) = [session, first]);
 
-/// The session's reserved numbers, by their first.
+/// The session's reserved ranges, each with its first number.
 pub fn session_inodes(view: &dyn View, session: SessionId) -> Result<Vec<(InodeId, SessionInodesRow)>, Fault> {
     collect_rows(view, &session.0.to_be_bytes(), usize::MAX, |first, row: SessionInodesRow| (InodeId(first), row))
 }
@@ -68,7 +68,7 @@ pub(crate) fn stored_refusals(view: &dyn View) -> Result<Vec<(RequestId, WireErr
     found.into_iter().map(with_id).collect()
 }
 
-/// Whether the request was carried out, or refused, and its client has not said that it knows.
+/// Whether the request was applied or refused, and its client has not acknowledged the reply yet.
 pub fn has_reply(view: &dyn View, id: RequestId) -> Result<bool, Fault> {
     Ok(get(view, &ReplyRow::key(id.session, id.number))?.is_some())
 }
@@ -78,13 +78,13 @@ pub struct OrphanRow;
 
 row!(OrphanRow in Orphans, key(session: SessionId, inode: InodeId) = [session, inode]);
 
-/// The session holds the nameless inode.
+/// The session holds the unlinked inode.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct HolderRow;
 
 row!(HolderRow in Holders, key(inode: InodeId, session: SessionId) = [inode, session]);
 
-/// Who holds a nameless inode, `UNDECIDED` last; at most `limit`.
+/// At most `limit` holders of an unlinked inode, with `UNDECIDED` last.
 pub fn holders(view: &dyn View, inode: InodeId, limit: usize) -> Result<Vec<SessionId>, Fault> {
     let found = numbers::<HolderRow>(view, &inode.0.to_be_bytes(), 8, limit)?;
     Ok(found.into_iter().map(SessionId).collect())
@@ -105,16 +105,16 @@ pub fn session_chunks(view: &dyn View, session: SessionId) -> Result<Vec<ChunkId
     Ok(found.into_iter().map(ChunkId).collect())
 }
 
-/// Nameless inodes that the session holds (or that wait in `RECLAIM_QUEUE`), at most `limit`, by id.
+/// At most `limit` unlinked inodes that the session holds, or that wait in `RECLAIM_QUEUE`, by ID.
 pub fn orphans(view: &dyn View, session: SessionId, limit: usize) -> Result<Vec<InodeId>, Fault> {
     let found = numbers::<OrphanRow>(view, &session.0.to_be_bytes(), 8, limit)?;
     Ok(found.into_iter().map(InodeId).collect())
 }
 
-/// Numbers that are asked for one by one rather than by an iterator, which costs as much as a few rows.
+/// Up to this many numbers are looked up one by one, because an iterator costs as much as a few look-ups.
 const ONE_BY_ONE_MAX: u64 = 4;
 
-/// Numbers of the remembered replies with `from <= number < below`.
+/// The numbers of the stored replies with `from <= number < below`.
 pub fn replies_below(view: &dyn View, session: SessionId, from: u64, below: u64) -> Result<Vec<u64>, Fault> {
     if below.saturating_sub(from) <= ONE_BY_ONE_MAX {
         let mut found = Vec::new();

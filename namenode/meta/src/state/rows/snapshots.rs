@@ -1,4 +1,4 @@
-//! Snapshots: which there are, and what rows were when they were taken.
+//! Snapshots, and the pre-images that keep the earlier values of rows for them.
 
 use dfs_proto::{ChunkId, InodeId, Name, SnapshotId, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -9,20 +9,20 @@ use crate::state::view::{Fault, Table, View};
 /// Follows the values of `Table::past_code`.
 const SETTINGS_CODE: u8 = 8;
 
-/// About all snapshots. There is one from the first snapshot on.
+/// A summary of all snapshots. The row exists from the first snapshot on.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct SnapshotsRow {
-    /// The number of the last one that was taken, whether or not it is still there.
+    /// The number of the last snapshot that was taken, even if it has been removed.
     pub last: SnapshotId,
-    /// How many there are.
+    /// The number of existing snapshots.
     pub count: u32,
-    /// The last of them.
+    /// The newest existing snapshot.
     pub newest: SnapshotId,
-    /// Where they have their names. It has none itself, and is found as `/.snapshots` all the same.
+    /// The directory that lists the snapshots. It has no directory entry, but look-ups find it as `/.snapshots`.
     pub directory: InodeId,
-    /// Bytes of the extents that only snapshots have. Others may name some of these bytes.
+    /// The total length of the extents that only snapshots have. Other extents may refer to some of the same bytes.
     pub kept_bytes: u64,
-    /// How many have been removed, and of how many of these it was looked what nobody needs any more.
+    /// The number of removed snapshots. `swept` counts those whose obsolete pre-images have been deleted.
     pub removed: u64,
     pub swept: u64,
 }
@@ -33,15 +33,16 @@ row!(SnapshotsRow in Counters, key() = [b"snapshots"]);
 pub struct SnapshotRow {
     pub name: Name,
     pub taken: Timestamp,
-    /// Of the request for it, which may come again.
+    /// Identifies the request for the snapshot, which may be repeated.
     pub mark: u64,
-    /// Of so many clients and files what was done last may be missing.
+    /// The number of clients and files whose latest changes the snapshot may lack.
     pub late: u32,
 }
 
 row!(SnapshotRow in Snapshots, key(snapshot: SnapshotId) = [snapshot]);
 
-/// What a row was when a snapshot was taken; `None` if there was none. Written when it first changes after that.
+/// A pre-image: the value of a row when a snapshot was taken, or `None` if the row did not exist. It is written when
+/// the row first changes after the snapshot.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct PastRow(pub Option<Vec<u8>>);
 
@@ -50,13 +51,14 @@ impl Row for PastRow {
 }
 
 impl PastRow {
-    /// The table, the row's own key, the snapshot. Keys that begin alike and are not equally long have names at their ends, in
-    /// which there is no zero, and no snapshot's number begins with anything else: so the order is that of the rows.
+    /// The key consists of the table's code, the row's own key and the snapshot. Pre-images sort in the order of their
+    /// rows: if one row's key is a prefix of another's, both end in names, which contain no zero byte, while every
+    /// snapshot number begins with one.
     pub fn key(table: Table, key: &[u8], snapshot: SnapshotId) -> Key<PastRow> {
         Key::new([&[table.past_code().unwrap_or(0)], key, &snapshot.0.to_be_bytes()[..]].concat())
     }
 
-    /// The key under which a directory's quota and policy are saved. They have no table with past rows of its own.
+    /// The key under which a directory's quota and policy are saved. Their table has no pre-images of its own.
     pub(crate) fn settings_key(directory: InodeId, snapshot: SnapshotId) -> Key<PastRow> {
         Key::new([&[SETTINGS_CODE][..], &super::pair(directory.0, snapshot.0)].concat())
     }
@@ -65,7 +67,7 @@ impl PastRow {
         Key::new(bytes)
     }
 
-    /// The row's own key, behind its table, and the snapshot.
+    /// Splits a key into the row's own key, without the table's code, and the snapshot.
     pub fn parts(key: &[u8]) -> Result<(&[u8], SnapshotId), Fault> {
         let split = key.len().checked_sub(8).filter(|split| *split > 0);
         let split = split.ok_or_else(|| Fault(format!("{} key {key:02x?} is too short", Table::Past.name())))?;
@@ -73,7 +75,7 @@ impl PastRow {
     }
 }
 
-/// How many bytes of a chunk only snapshots have. They count as living.
+/// The bytes of a chunk that only snapshots use. They count as live.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct KeptRow {
     pub bytes: u64,
@@ -81,7 +83,7 @@ pub struct KeptRow {
 
 row!(KeptRow in Kept, key(chunk: ChunkId) = [chunk]);
 
-/// `None` until the first one is taken.
+/// `None` until the first snapshot is taken.
 pub fn snapshots_row(view: &dyn View) -> Result<Option<SnapshotsRow>, Fault> {
     get(view, &SnapshotsRow::key())
 }
@@ -96,17 +98,17 @@ pub fn snapshot_of(view: &dyn View, name: &Name, mark: u64) -> Result<Option<Sna
     Ok(there.rev().find(|row| row.name == *name && row.mark == mark))
 }
 
-/// Those that there are, in the order in which they were taken.
+/// The existing snapshots, oldest first.
 pub fn snapshots(view: &dyn View) -> Result<Vec<(SnapshotId, SnapshotRow)>, Fault> {
     collect_rows(view, &[], usize::MAX, |number, row: SnapshotRow| (SnapshotId(number), row))
 }
 
-/// What of a chunk snapshots have that no file has any more.
+/// The bytes of a chunk that only snapshots use.
 pub fn kept_of(view: &dyn View, chunk: ChunkId) -> Result<Option<KeptRow>, Fault> {
     get(view, &KeptRow::key(chunk))
 }
 
-/// Chunks of which snapshots have bytes that no file has any more, and how many.
+/// The chunks with bytes that only snapshots use, and the number of those bytes.
 pub fn kept(view: &dyn View) -> Result<Vec<(ChunkId, u64)>, Fault> {
     collect_rows(view, &[], usize::MAX, |chunk, row: KeptRow| (ChunkId(chunk), row.bytes))
 }

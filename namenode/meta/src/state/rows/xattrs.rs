@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::{get, row, scan_prefix};
 use crate::state::view::{Fault, Table, View};
 
-/// One extended attribute. Which kinds an inode has stands in its own row as well.
+/// One extended attribute. The inode's row also records which kinds of attributes it has.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct XattrRow {
     pub value: XattrValue,
@@ -18,7 +18,7 @@ pub fn xattr(view: &dyn View, inode: InodeId, name: &XattrName) -> Result<Option
     get(view, &XattrRow::key(inode, name))
 }
 
-/// Visits an inode's extended attributes in order of names until `visit` says false.
+/// Visits an inode's extended attributes in name order, until `visit` returns false.
 pub fn xattrs(
     view: &dyn View,
     inode: InodeId,

@@ -4,8 +4,8 @@ use std::collections::btree_map::{BTreeMap, Range};
 
 use super::{Change, Fault, Key, Table, View};
 
-/// A view with changes over it. Changes made after a [`Mark`] can be taken back, so that a command
-/// that is refused half way leaves nothing behind.
+/// A view with changes on top. Changes made after a [`Mark`] can be rolled back, so that a command that is refused
+/// halfway leaves nothing behind.
 pub struct Overlay<'v> {
     base: &'v dyn View,
     /// The tables that were written. `None` hides a row of `base`.
@@ -14,7 +14,7 @@ pub struct Overlay<'v> {
     undo: Vec<Undo>,
 }
 
-/// How far the undo list had grown at some moment.
+/// A position in the undo list.
 #[derive(Clone, Copy, Debug)]
 pub struct Mark(usize);
 
@@ -42,7 +42,7 @@ impl<'v> Overlay<'v> {
         Mark(self.undo.len())
     }
 
-    /// Takes back every write since `mark`.
+    /// Undoes every write since `mark`.
     pub fn roll_back(&mut self, mark: Mark) {
         while self.undo.len() > mark.0 {
             let Some(Undo { table, key, before }) = self.undo.pop() else { break };
@@ -120,8 +120,8 @@ impl View for Overlay<'_> {
     }
 }
 
-/// Visits the rows of the base, which `scan` hands on, together with those laid over them. `precedes`
-/// is the order in which both come.
+/// Merges the rows of the base, which `scan` supplies, with those of the overlay, and visits them. `precedes` is the
+/// order of both sequences.
 fn merge<'r>(
     over: impl Iterator<Item = (&'r Key, &'r Option<Vec<u8>>)>,
     precedes: impl Fn(&[u8], &[u8]) -> bool,

@@ -1,4 +1,4 @@
-//! Disks that fill and empty as plans say.
+//! Simulates disks that fill and empty according to the plans.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use crate::testing::{NODES, Rig, place};
 
 const LEN: u32 = 64 << 20;
 
-/// Nodes with disks of their own, and what they hold.
+/// Datanodes with separate disks, and their chunks.
 #[derive(Clone, Debug)]
 struct Disks {
     nodes: Vec<NodeView>,
@@ -22,7 +22,7 @@ struct Disks {
 }
 
 impl Disks {
-    /// Node `n` has `units[n - 1]` chunks' worth of room in all.
+    /// Datanode `n` has a capacity of `units[n - 1]` chunks.
     fn new(units: &[u64]) -> Disks {
         let node = |(index, units): (usize, &u64)| NodeView {
             node: NodeId(index as u64 + 1),
@@ -66,7 +66,7 @@ impl Disks {
         self.nodes.iter_mut().find(|view| view.node == node).unwrap()
     }
 
-    /// Those that the repair worker would plan for, and the others.
+    /// The chunks that the repair worker would plan for, and the others.
     fn sorted(&self) -> (Vec<ChunkView>, Vec<ChunkView>) {
         let troubled =
             |chunk: &&ChunkView| !chunk.in_flight.is_empty() || chunk.replicas.len() != usize::from(chunk.target);
@@ -106,7 +106,7 @@ impl Disks {
         }
     }
 
-    /// Carries plans out until there is nothing to do; how many copies that were.
+    /// Executes plans until there is nothing to do, and returns the number of copies.
     fn settle(&mut self) -> usize {
         let mut copies = 0;
         for _ in 0..10_000 {
@@ -114,7 +114,7 @@ impl Disks {
             copies += plan.copies.len();
             self.begin(&plan.copies);
             self.drop_replicas(&plan.drops);
-            // Nothing may be ordered twice while it is under way.
+            // No copy may be ordered again while it is in flight.
             let meanwhile = self.plan();
             self.begin(&meanwhile.copies);
             copies += meanwhile.copies.len();
@@ -144,11 +144,11 @@ fn a_node_that_joins_a_full_cluster_gets_its_share() {
     let mut disks = Disks::new(&[100, 100, 100, 100]);
     (0..96).for_each(|_| disks.put(&[1, 2, 3]));
     assert_eq!(full_nodes(&disks.nodes, WANTED), [NodeId(1), NodeId(2), NodeId(3)]);
-    // The new one lacks 72, less the slack.
+    // The new datanode lacks 72 chunks, less the slack.
     assert_eq!(bytes_to_move(&disks.nodes, WANTED) / u64::from(LEN), 69);
     let copies = disks.settle();
     assert!(disks.spread() <= WANTED, "{:?}", disks.shares());
-    // 72 would make all alike.
+    // 72 moves would make all datanodes equal.
     assert!((68..=72).contains(&copies), "{copies} copies");
     assert!(disks.chunks.iter().all(|chunk| chunk.replicas.len() == 3 && chunk.in_flight.is_empty()));
     assert_eq!(bytes_to_move(&disks.nodes, WANTED), 0);
@@ -159,7 +159,8 @@ fn disks_of_different_sizes_become_equally_full_and_not_equally_free() {
     let mut disks = Disks::new(&[400, 200, 100, 100]);
     (0..50).for_each(|_| disks.put(&[2, 3]));
     disks.settle();
-    // 25 %, 50 % and nothing before. Where both copies of what a node has lie as they should, it can give nothing away.
+    // They started at 25 %, 50 % and empty. A datanode cannot give away a chunk whose two replicas are already where
+    // they should be.
     assert!(disks.spread() <= Share::from_points(7), "{:?}", disks.shares());
 }
 
@@ -173,7 +174,7 @@ fn one_copy_at_a_time_and_what_is_under_way_counts_as_done() {
     disks.begin(&first.copies);
     assert!(disks.plan().copies.is_empty(), "the node gets one already");
     disks.end_copies();
-    // 6 and 1 of a hundred: as far apart as is allowed, once the superfluous replica is gone.
+    // With 6 and 1 of 100, the gap is just within the threshold once the surplus replica is gone.
     let second = disks.plan();
     assert!(second.copies.is_empty(), "{second:?}");
     assert_eq!(second.drops.iter().map(|drop| drop.node).collect::<Vec<_>>(), [NodeId(1)]);
@@ -181,7 +182,7 @@ fn one_copy_at_a_time_and_what_is_under_way_counts_as_done() {
 
 #[test]
 fn small_disks_do_not_change_places() {
-    // One chunk is a quarter of a disk: moving it would only turn the difference round.
+    // One chunk is a quarter of a disk, so moving it would only reverse the difference.
     let mut disks = Disks::new(&[4, 4]);
     disks.put(&[1]);
     assert!(disks.plan().copies.is_empty());
@@ -307,9 +308,9 @@ fn what_administrators_say_is_kept_and_impossible_thresholds_are_refused() {
 }
 
 proptest! {
-    /// Wherever chunks lie, moving ends; no chunk ever has fewer copies than wanted; and in the end the nodes are as
-    /// even as is wanted, or no chunk of those that are too full has another place to go; and no copy has one where fewer
-    /// others would share its rack or machine.
+    /// From any initial placement, balancing ends and no chunk ever falls below its target. In the end the datanodes
+    /// are within the threshold, or no chunk on a full one can move. No replica has a place where fewer others would
+    /// share its rack or machine.
     #[test]
     fn moving_ends_with_even_nodes(
         units in prop::collection::vec(20u64..120, 2..7),
@@ -322,7 +323,7 @@ proptest! {
         }
         for (seed, copies) in chunks {
             let count = units.len() as u64;
-            // Most of them on few nodes.
+            // Put most chunks on a few datanodes.
             let mut nodes: Vec<u64> = (0..copies as u64).map(|n| 1 + (seed % 3 % count + n) % count).collect();
             nodes.sort_unstable();
             nodes.dedup();
@@ -349,7 +350,7 @@ proptest! {
                     let better = crowd(to.node, *from) < crowd(*from, to.node);
                     prop_assert!(!better || !room, "{:?} is too near to others on {:?}, and not on {:?}", chunk, from, to);
                 }
-                // Of one too many this one would go.
+                // The replica that would be dropped as surplus.
                 let from = all.iter().max_by_key(|node| (crowd(**node, **node), Share::used(view(**node)), **node)).unwrap();
                 let from = view(*from);
                 let grown = NodeView { free_bytes: to.free_bytes.saturating_sub(u64::from(LEN)), ..to.clone() };

@@ -5,12 +5,12 @@ use std::str::FromStr;
 /// What `chmod` was asked to do.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ModeChange {
-    /// All bits as they shall be.
+    /// The complete new mode.
     Octal(u16),
     Symbolic(Vec<Clause>),
 }
 
-/// One part between commas: for whom, and what.
+/// One comma-separated part of a symbolic mode.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Clause {
     /// The bits of the classes meant, as in 0o700 for `u`; 0 if none was named.
@@ -23,11 +23,11 @@ pub struct Clause {
 enum What {
     /// 4, 2 or 1.
     Bit(u16),
-    /// Execute, if it is a directory or somebody may execute it already.
+    /// Execute permission, for a directory or for a file that any class may already execute.
     ExecuteIfAny,
     SetId,
     Sticky,
-    /// The bits of another class; the shift of its class.
+    /// The bits of another class, which is given by its shift.
     CopyOf(u16),
 }
 
@@ -88,8 +88,8 @@ fn parse_part(part: &str, clauses: &mut Vec<Clause>) -> Option<()> {
 }
 
 impl ModeChange {
-    /// The new mode. Where a clause names no class it means all of them, but leaves alone what the
-    /// umask holds back.
+    /// The new mode. A clause that names no class applies to all of them, except for the bits that are set in the
+    /// umask.
     pub fn apply(&self, mode: u16, directory: bool, umask: u16) -> u16 {
         match self {
             // As GNU chmod does: a directory keeps setuid and setgid unless the digits name them.

@@ -1,4 +1,4 @@
-//! What is in the trash, found by where it was.
+//! The entries of the trash, indexed by their original locations.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
@@ -19,13 +19,13 @@ use crate::junctions::{Entry, State, survey};
 use crate::path::{DfsPath, parse_name};
 use crate::remote::Remote;
 
-/// Something that was removed and is still here.
+/// A removed entry that the trash still has.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Kept {
-    /// Where it is now.
+    /// The directory of the trash that holds it.
     pub bin: InodeId,
     pub listed: Name,
-    /// Where it was.
+    /// Its original location.
     pub removed: Removed,
     pub attr: Attr,
     /// Its position in `bin`, which follows the order of the removals.
@@ -49,7 +49,7 @@ impl Kept {
 
 /// Where a part of a path leads.
 pub enum Place<'a> {
-    /// Nothing was removed there, or something has that name again.
+    /// An existing entry: nothing was removed there, or the name is in use again.
     There(Attr),
     Kept(&'a Kept),
     Junction(&'a RemovedJunction),
@@ -113,7 +113,7 @@ pub async fn restricted_entries(remote: &Remote) -> Result<Vec<(InodeId, DirEntr
     }
 }
 
-/// The directories of the trash into which the caller may look: root into all, and others into their own.
+/// The directories of the trash that the caller may list. Root may list all, and other users only their own.
 pub async fn bins(remote: &Remote) -> Result<Vec<(Name, InodeId)>> {
     let Some(trash) = remote.lookup(InodeId::ROOT, &name(DIRECTORY)?).await? else { return Ok(Vec::new()) };
     if remote.caller.uid != 0 {
@@ -213,7 +213,7 @@ impl Contents {
     async fn of_entries(remote: &Remote, entries: Vec<(InodeId, DirEntry)>) -> Result<Contents> {
         let (mut kept, mut long_names) = (Vec::new(), HashMap::new());
         for (bin, entry) in entries {
-            // The namenodes give no other names there.
+            // The namenodes create only names of this form there.
             let Some(mut removed) = Removed::parse(&entry.name) else { continue };
             let Some(attr) = remote.attr_of(bin, &entry).await? else { continue };
             let mut is_link = false;
@@ -302,7 +302,7 @@ impl Contents {
         self.places.keys().copied().filter(|directory| !removed.contains(directory)).collect()
     }
 
-    /// What had this name in any of the directories, the newest first.
+    /// The entries that had this name in any of the directories, the newest first.
     pub fn versions(&self, directories: &[InodeId], name: &Name) -> Vec<&Kept> {
         let lists = Vec::from_iter(directories.iter().filter_map(|directory| self.places.get(directory)?.get(name)));
         let mut all = Vec::from_iter(lists.iter().copied().flatten());
@@ -327,7 +327,7 @@ impl Contents {
         all
     }
 
-    /// Of each name in a directory what had it last, if it was removed since then.
+    /// For each name in a directory, the last entry that had it, if that was removed at or after `since_s`.
     pub fn last_of(&self, directory: InodeId, since_s: i64) -> impl Iterator<Item = &Kept> {
         let names = self.places.get(&directory).into_iter().flat_map(BTreeMap::values);
         names.filter_map(|versions| versions.first()).filter(move |kept| kept.removed.at_s >= since_s)
@@ -342,8 +342,8 @@ impl Contents {
         Ok(directories)
     }
 
-    /// Where each part of a path leads: to what is there, else to what was there last. Also returns all directories that
-    /// have or had the whole path.
+    /// Resolves each component of a path to the existing entry, or else to the one that was removed last. Also returns
+    /// all directories that have or had the whole path.
     pub async fn locate(&self, remote: &Remote, path: &DfsPath) -> Result<(Vec<Place<'_>>, Vec<InodeId>)> {
         let (mut places, mut directories) = (Vec::new(), vec![remote.dfs.root().await?]);
         let mut at = DfsPath::root();

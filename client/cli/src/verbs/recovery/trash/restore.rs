@@ -25,7 +25,8 @@ use crate::text::plural;
 use crate::units;
 use crate::verbs::change::rm;
 
-/// A directory returns with what was removed from it in this many seconds before, however slowly that was done.
+/// A directory is restored with the entries that were removed from it within this many seconds before, however slow
+/// that removal was.
 const TOGETHER_S: i64 = 3600;
 
 #[derive(clap::Args, Debug)]
@@ -45,7 +46,7 @@ pub struct Args {
     all: bool,
 }
 
-/// Something on its way back.
+/// An entry that is being restored.
 struct Return<'a> {
     kept: &'a Kept,
     path: DfsPath,
@@ -57,7 +58,7 @@ pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
     if args.to.is_some() && args.paths.len() > 1 {
         return Err(Failure::usage("--to takes only one path to restore"));
     }
-    // A mount tells what it has done to directories of its own when somebody looks at them.
+    // These look-ups recall a mount's delegations, so that it sends its pending removals.
     for path in &args.paths {
         remote.find(path).await?;
     }
@@ -323,7 +324,7 @@ impl<'a> Plan<'a> {
         Ok(Some(plan))
     }
 
-    /// What was removed from a directory together with what went at `last_s`.
+    /// The entries that were removed from a directory together with the one at `last_s`.
     fn entries_of(
         &mut self,
         args: &Args,
@@ -424,7 +425,7 @@ async fn history(remote: &Remote, directory: InodeId) -> Result<History> {
         .map_err(|error| Failure::failed(format!("invalid trash history from the leader: {error}")))
 }
 
-/// Puts back the directories of a path that were removed, without what was in them. Answers the last one.
+/// Restores the removed directories of a path, without their contents. Returns the last one.
 async fn put_back_directories(
     remote: &Remote,
     contents: &Contents,

@@ -87,7 +87,7 @@ impl Direction {
         if self.ending(&message)?.ct_eq(&ending).into() { Ok(message) } else { Err(invalid()) }
     }
 
-    /// All that follows the data of the next message.
+    /// Returns the bytes that follow the data of the next message.
     fn ending(&mut self, message: &[u8]) -> Result<Vec<u8>> {
         let sequence = self.sequence.to_be_bytes();
         self.sequence = self.sequence.checked_add(1).ok_or_else(|| refusal("the sequence numbers are used up"))?;

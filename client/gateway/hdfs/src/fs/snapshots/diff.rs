@@ -13,9 +13,9 @@ use crate::exception::{At, Class, Result};
 use crate::fs::{Fs, READ};
 use crate::path::Path;
 
-/// Each comparison holds its differences in memory.
+/// Limits concurrent comparisons, because each holds its differences in memory.
 pub const RUNNING_MAX: usize = 4;
-/// For a turn among them. WebHDFS clients give up after a minute.
+/// How long a comparison waits for a free slot. WebHDFS clients give up after a minute.
 const TURN_DEADLINE: Duration = Duration::from_secs(50);
 
 impl Fs {

@@ -9,9 +9,9 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use crate::exception::{Class, Result};
 
-/// For one reply. Each page of a listing repeats the comparison, so pages are large.
+/// The size limit of one reply. Each page of a listing repeats the comparison, so pages are large.
 const REPLY_BYTES_MAX: usize = 16 << 20;
-/// An entry without its paths, in JSON.
+/// The size of an entry in JSON, without its paths.
 const ENTRY_BYTES: usize = 80;
 
 /// One name, with its relative paths in the earlier and the later tree.

@@ -20,11 +20,12 @@ use crate::token::Claims;
 const LOCATIONS_MIN: usize = 3;
 /// Above the highest replication.
 const LOCATIONS_MAX: usize = 16;
-/// For one stream. The client would otherwise try new locations for ever if every gateway refuses its block.
+/// The limit for one stream. Without it, the client would try new locations forever if every gateway refused its block.
 const FAILURES_MAX: usize = 256;
-/// More than the creations that can come between a file's own and its first `addBlock`.
+/// Exceeds the number of files that can be created between a file's creation and its first `addBlock`.
 const FAN_OUT_FILES_MAX: usize = 1024;
-/// A client asks within milliseconds of its failure. One whose entry is gone only fails once more.
+/// A small limit is enough, because a client asks within milliseconds of its failure. If its entry has been evicted, it
+/// only fails once more.
 const OUT_OF_SPACE_MAX: usize = 1024;
 
 #[derive(Default)]

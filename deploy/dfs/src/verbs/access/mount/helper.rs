@@ -1,27 +1,27 @@
-//! The names by which mount(8) and umount(8) look for this program when they have to do with the type `dfs`.
+//! Lets this program act as the helper that mount(8) and umount(8) run for the type `dfs`.
 
 use std::ffi::OsString;
 use std::path::Path;
 
 use dfs_cli::error::{Exit, Failure, Result};
 
-/// What mount(8) and umount(8) say of themselves by their exit codes, which they take over from their helpers.
+/// The exit codes of mount(8) and umount(8), which they take over from their helpers.
 const BAD_CALL: u8 = 1;
 const FAILED: u8 = 32;
 
-/// What we are called for.
+/// Which helper this program was called as.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Helper {
     /// As `mount.dfs`, or `mount.fuse.dfs`, which is what `mount -o remount` looks for, because that is the type in the
     /// mount table.
     Mount,
-    /// As `umount.fuse.dfs`. umount(8) looks for it where mount(8) has noted an option of the mount that the kernel does
-    /// not know, such as `_netdev`; otherwise it asks the kernel for the type, which is `fuse` to it, and looks for that.
+    /// As `umount.fuse.dfs`. umount(8) looks for it if mount(8) has recorded an option that the kernel does not know,
+    /// such as `_netdev`. Otherwise it asks the kernel for the type, gets `fuse`, and looks for that helper.
     Umount,
 }
 
 impl Helper {
-    /// `None` if this is no call of theirs.
+    /// `None` if the program was not called as a helper.
     pub fn of(program: Option<&OsString>) -> Option<Helper> {
         match Path::new(program?).file_name()?.to_str()? {
             "mount.dfs" | "mount.fuse.dfs" => Some(Helper::Mount),
@@ -30,7 +30,7 @@ impl Helper {
         }
     }
 
-    /// The command line of `dfs` that does what is asked for; `None` if there is nothing to do.
+    /// The equivalent `dfs` command line, or `None` if there is nothing to do.
     pub fn command_line(self, arguments: impl IntoIterator<Item = OsString>) -> Result<Option<Vec<OsString>>> {
         let in_utf8 =
             |argument: OsString| argument.into_string().map_err(|_| Failure::usage("an argument is not UTF-8"));
@@ -39,7 +39,7 @@ impl Helper {
             Helper::Mount => mount(&call)?,
             Helper::Umount => umount(&call)?,
         };
-        // `mount -f` only tries whether the call is right.
+        // `mount -f` only checks the arguments.
         if self == Helper::Mount && call.has('f') {
             return Ok(None);
         }
@@ -72,7 +72,7 @@ impl Call {
                 };
                 match flag {
                     'o' => call.options.push(value()?),
-                    // The type that was asked for is this one.
+                    // Ignore the type, which is always that of this helper.
                     't' => drop(value()?),
                     'N' => return Err(Failure::usage("another mount namespace (-N) is not supported")),
                     _ => call.flags.push(flag),
@@ -100,10 +100,10 @@ impl Call {
 
 /// `mount.dfs SOURCE DIR [-sfnvrw] [-o OPTIONS]`
 ///
-/// The source is the cluster file if it is a path, and a mere name otherwise. It is also what the mount table shows, so
-/// that `mount -a` sees that the line is mounted.
+/// The source is the cluster file if it is a path, and only a name otherwise. The mount table shows the same source,
+/// which is how `mount -a` sees that the line is mounted.
 fn mount(call: &Call) -> Result<Vec<String>> {
-    // Nobody keeps a mount table of its own any more, which is what -n is about.
+    // `-n` has no effect, because systems no longer keep a mount table in user space.
     call.require_known("sfnvrw")?;
     let [source, dir] = call.operands.as_slice() else {
         return Err(Failure::usage("usage: mount.dfs SOURCE DIR [-sfnvrw] [-o OPTIONS]"));
@@ -144,12 +144,13 @@ fn privilege<'a>(option: &'a str, given: &[&str]) -> Result<Option<&'a str>> {
 
 /// `umount.fuse.dfs DIR [-flnrv]`
 fn umount(call: &Call) -> Result<Vec<String>> {
-    // What cannot be unmounted stays as it is, where -r would have it read-only: there may be bytes left to store.
+    // `-r` would remount a busy mount read-only. This helper leaves it unchanged, because it may have data left to
+    // store.
     call.require_known("flnrv")?;
     let [dir] = call.operands.as_slice() else {
         return Err(Failure::usage("usage: umount.fuse.dfs DIR [-flnrv]"));
     };
-    // By force is lazily as well.
+    // A forced unmount is also lazy.
     let how = if call.has('f') { Some("--force") } else { call.has('l').then_some("--lazy") };
     Ok(["umount"].into_iter().chain(how).chain(["--", dir]).map(str::to_owned).collect())
 }

@@ -1,4 +1,4 @@
-//! `-o ro,allow_other,subdir=/projects`: what `mount` and fstab say.
+//! Parses the mount options of `mount` and fstab, such as `-o ro,allow_other,subdir=/projects`.
 
 use std::net::SocketAddr;
 use std::ops::RangeInclusive;
@@ -25,7 +25,7 @@ pub struct MountWishes {
     pub background: bool,
     retry: Option<Duration>,
     no_atime: bool,
-    /// Names are committed before a call that changes them returns, in directories that this mount has made too.
+    /// A change of names is committed before its call returns, even in directories that this mount has created.
     dirsync: bool,
     /// `close` does not wait for the data in a delegated directory.
     deferred_close: bool,
@@ -33,7 +33,7 @@ pub struct MountWishes {
     sync: bool,
     /// The cluster file, in place of `--cluster`.
     pub cluster: Option<PathBuf>,
-    /// Change the options of what is mounted there.
+    /// Change the options of the existing mount.
     pub remount: bool,
     /// Where the mount serves its metrics.
     pub http: Option<SocketAddr>,
@@ -61,7 +61,8 @@ pub struct MountWishes {
     anonymous: (Option<u32>, Option<u32>),
 }
 
-/// Accepted because fstab lines have them: they are the default, make no difference here, or are for others to read.
+/// Options that are accepted because fstab lines have them. They are the default, have no effect here, or are meant for
+/// other programs.
 const IGNORED: [&str; 18] = [
     "defaults",
     "auto",
@@ -98,7 +99,7 @@ const THREADS: RangeInclusive<usize> = 1..=64;
 const READ_AHEAD_DIRECTORY: &str = "/sys/class/bdi";
 
 impl MountWishes {
-    /// Of several that contradict each other the last one counts, as everywhere.
+    /// If options contradict each other, the last one counts, as usual.
     pub fn parse(options: &[String]) -> Result<MountWishes> {
         let mut wishes = MountWishes::default();
         let list = split(options);
@@ -223,13 +224,13 @@ impl MountWishes {
         ours.into_iter().zip(theirs).find(|(ours, theirs)| ours != theirs).map(|((name, _), _)| name)
     }
 
-    /// Whether names may be remembered whoever looked them up: where the kernel checks who may search what. It
-    /// cannot where users are others to the cluster than to it.
+    /// Whether the client may cache names for all users. That requires the kernel to check search permissions, which it
+    /// cannot do if the cluster sees other user IDs than the kernel.
     pub fn remember(&self) -> bool {
         !self.root_squash && !self.all_squash
     }
 
-    /// Whether new directories are private at first, and what is done in them is sent a moment later.
+    /// Whether new directories are delegated to the mount, which sends the changes in them a moment later.
     pub fn write_behind(&self) -> bool {
         self.remember() && !self.dirsync && !self.read_only
     }
@@ -277,7 +278,7 @@ impl MountWishes {
     /// `source` is what the mount table shows unless `fsname` was given.
     pub fn for_mount(&self, dir: &Path, source: &Path, client: &Options) -> MountOptions {
         let defaults = MountOptions::new(dir);
-        // A comma would end the option by which the kernel is told.
+        // A comma would end the option that passes the source to the kernel.
         let source = source.to_str().filter(|source| !source.contains(',')).map(str::to_owned);
         let to = Identity { uid: self.anonymous.0.unwrap_or(NOBODY), gid: self.anonymous.1.unwrap_or(NOBODY) };
         MountOptions {
@@ -331,10 +332,10 @@ fn is_category(name: &str) -> bool {
     name.strip_prefix('c').is_some_and(|number| number.starts_with(|c: char| c.is_ascii_digit()))
 }
 
-/// The user and group that own nothing, on every Linux.
+/// The ID of the user and group `nobody` on Linux.
 const NOBODY: u32 = 65534;
 
-/// An absolute path in the cluster that does not climb.
+/// Makes the value of `subdir` an absolute path in the cluster, and refuses `..` in it.
 fn subdir(dir: &str) -> Result<PathBuf> {
     if dir.is_empty() {
         return Err(Failure::usage("-o subdir=: the path is empty").hint("for the whole cluster, write subdir=/"));

@@ -13,9 +13,9 @@ use super::{Args, command_line, mount_failed, session_folder};
 
 pub async fn run(context: &Context, args: &Args, cluster: &Path) -> Result {
     if args.detached {
-        // Fails if we lead a process group already, and then nothing holds us to a terminal either.
+        // This fails if the process already leads a process group, in which case it is not tied to a terminal either.
         let _ = rustix::process::setsid();
-        // So that whatever file system it was called in can be unmounted.
+        // Leave the working directory, so that its file system can be unmounted.
         std::env::set_current_dir("/").map_err(|error| Failure::local(Path::new("/"), &error))?;
     }
     let stop = if args.detached { role::detached_stop_signal()? } else { role::stop_signal()? };
@@ -34,7 +34,7 @@ pub async fn run(context: &Context, args: &Args, cluster: &Path) -> Result {
     if let Some(path) = &args.pid_file
         && fs::read_to_string(path).is_ok_and(|pid| pid.trim() == std::process::id().to_string())
     {
-        // Best effort: a file that stays names a process that is gone, which readers check.
+        // This is best effort: readers check whether the process in a stale file still exists.
         let _ = fs::remove_file(path);
     }
     match ended.map_err(|error| mount_failed(&args.dir, &error))? {

@@ -1,4 +1,4 @@
-//! The health word and its reasons, each with the command that addresses it. Pure: status in, verdict out.
+//! Derives the cluster's health and its reasons from the status, each with the command that addresses it. Does no I/O.
 
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use dfs_proto::{NodeId, Role};
 
 use crate::verbs::recovery::safe_mode;
 
-/// Clocks that differ by more confuse times of files and the expiry of capabilities.
+/// A larger difference between clocks distorts file times and the expiry of capabilities.
 const SKEW_MAX_MS: i64 = 500;
 
 /// A scrub that is late by this part of its period is stuck, not just busy.
@@ -29,13 +29,14 @@ const VERDICT_AGE_MAX_MS: u64 = 60_000;
 /// The further age that each chunk allows: several times what the count after a start takes.
 const VERDICT_AGE_PER_CHUNK_US: u64 = 10;
 
-/// Below this share of free room, writers are close to "no space".
+/// Below this percentage of free space, writes will soon fail.
 const FREE_PERCENT_MIN: u64 = 5;
 
-/// With more than this a namenode has room for its log and a few snapshots, however small a part of its disk that is.
+/// With more free space than this, a namenode can store its log and a few snapshots, however small a part of its disk
+/// that is.
 const NAMENODE_FREE_MIN: u64 = 4 << 30;
 
-/// Entries that a follower may lack and still count as caught up: what is on its way under load.
+/// The entries that a follower may lack and still count as caught up, because that many are in flight under load.
 const LAG_MAX: u64 = 128;
 
 /// A follower that lacks more entries than this is far behind: a short stall under load does not explain it.
@@ -83,7 +84,7 @@ impl Health {
         health
     }
 
-    /// Adds what is to be said about a group of namenodes that changes.
+    /// Adds the warnings about a change of the namenode group's members.
     pub fn with_group(mut self, group: Option<&GroupStatus>, names: &NodeNames) -> Health {
         let Some(group) = group else { return self };
         if let Some(change) = &group.change {
@@ -102,7 +103,7 @@ impl Health {
         self
     }
 
-    /// Adds what is to be said about the disks of the namenodes.
+    /// Adds the warnings about the namenodes' disks.
     pub fn with_disks(mut self, disks: &[NamenodeDisk], status: &Status, names: &NodeNames) -> Health {
         let is_full = |node: NodeId| disks.iter().any(|disk| disk.node == node && disk.full);
         let with_space = status.namenodes.iter().filter(|node| node.reachable && !is_full(node.node)).count();
@@ -212,7 +213,7 @@ impl Health {
             self.judge_duty(node, &name);
             match (node.liveness, names.rejection(node.node)) {
                 (Liveness::Live, _) => {}
-                // It was said that it may be away, or that it is to go.
+                // The administrator has put the datanode in maintenance, or is removing it.
                 _ if node.duty != Duty::Serving => {}
                 (_, Some(cause)) => {
                     let wait =
@@ -241,7 +242,7 @@ impl Health {
                     report(
                         self,
                         format!("volume {} of {name} failed: {reason}", volume.path),
-                        // A new disk is one way out of it, and not the right one for a disk that is only not mounted.
+                        // A new disk is only one remedy, and the wrong one for a disk that is merely not mounted.
                         format!("dfs volume list {name}"),
                     );
                 } else if volume.draining {
@@ -412,9 +413,9 @@ fn lag(status: &Status, node: &NamenodeStatus, allowed: u64) -> Option<u64> {
     (node.node != leader.node && is_far).then_some(behind)
 }
 
-/// For how long the cluster has looked the same: the same leader, the same nodes alive. What is older
-/// proves nothing: a datanode that was killed a moment ago is taken for alive until it has been silent
-/// for some seconds, and a look at the chunks from before its death found them all well.
+/// Tracks how long the cluster has had the same leader and the same live nodes. Older observations prove nothing: a
+/// datanode that was just killed counts as live until it has been silent for some seconds, and chunk counts from before
+/// its death show no problem.
 pub struct Settling {
     since: Instant,
     seen: Option<Looks>,
@@ -432,7 +433,7 @@ impl Settling {
         Settling { since: now, seen: None }
     }
 
-    /// Takes in one more answer; how long there has been no change.
+    /// Records another status, and returns how long nothing has changed.
     pub fn observe(&mut self, status: &Status, now: Instant) -> Duration {
         let nodes = status.datanodes.iter().map(|node| (node.node, node.liveness)).collect();
         let looks = Some(Looks { leader: status.leader, term: status.term, nodes });
@@ -444,9 +445,9 @@ impl Settling {
     }
 }
 
-/// What is left until nothing more needs to happen: every sealed chunk has its copies on live nodes,
-/// everyone agrees on who has what, nothing is being copied, every namenode is there and caught up.
-/// Empty means that all of it holds, by what has been heard in the time `settled`.
+/// Lists what remains until the cluster is fully healthy: every sealed chunk has its replicas on live datanodes, the
+/// datanodes' reports match the metadata, nothing is being copied, and every namenode is reachable and caught up. An
+/// empty list means that all of this holds, according to the reports from the last `settled`.
 pub fn left_to_do(status: &Status, names: &NodeNames, settled: Duration) -> Vec<String> {
     let settled_ms = settled.as_millis() as u64;
     let mut left = Vec::new();
@@ -468,7 +469,7 @@ pub fn left_to_do(status: &Status, names: &NodeNames, settled: Duration) -> Vec<
             left.push(format!("{name} to catch up ({} behind)", plural(behind, "entry")));
         }
     }
-    // A node that may be away, or that nothing is expected of any more, is not waited for.
+    // Do not wait for a datanode that is in maintenance or is no longer needed.
     let awaited = |node: &&DatanodeStatus| {
         node.liveness != Liveness::Dead
             && (node.liveness == Liveness::Live

@@ -77,7 +77,8 @@ impl View {
     }
 }
 
-/// Shares `lines` among lists that want so many: a short list gets all that it wants, and the others equal parts.
+/// Divides `lines` among lists that want the given numbers of lines. A short list gets all that it wants, and the
+/// others get equal parts.
 fn share(mut lines: usize, wanted: &[usize]) -> Vec<usize> {
     let mut order: Vec<usize> = (0..wanted.len()).collect();
     order.sort_by_key(|at| wanted[*at]);

@@ -59,9 +59,9 @@ pub struct Remove {
     accept_loss: bool,
 }
 
-/// How often progress is asked for.
+/// How often the command polls the progress.
 const POLL: Duration = Duration::from_secs(1);
-/// For a line of progress where nobody watches.
+/// The interval between progress lines if the output is not a terminal.
 const TELL_EVERY: Duration = Duration::from_secs(10);
 
 pub async fn decommission(context: &Context, args: Decommission) -> Result {
@@ -132,7 +132,7 @@ async fn remove_member(context: &Context, args: &Remove) -> Result {
     })
 }
 
-/// A datanode to be asked about.
+/// The datanode that a request concerns.
 struct Ask<'a> {
     context: &'a Context,
     dfs: Dfs,
@@ -211,7 +211,7 @@ impl<'a> Ask<'a> {
         }
     }
 
-    /// Stays until nothing needs the node.
+    /// Waits until no chunk needs the datanode.
     async fn wait(&self) -> Result {
         let mut told = None::<Instant>;
         loop {
@@ -224,7 +224,7 @@ impl<'a> Ask<'a> {
                 }
                 Err(failure) => return Err(failure),
             };
-            // Somebody who does not lead knows nothing of datanodes.
+            // Only the leader knows the datanodes.
             if status.leader == Some(status.from) {
                 let status = Totals::complete(&self.dfs, status).await.status;
                 let Some(node) = status.datanodes.iter().find(|node| node.node == self.node) else { return Ok(()) };
@@ -250,7 +250,7 @@ impl<'a> Ask<'a> {
     }
 }
 
-/// One line of how far a node is, with what its chunks wait for.
+/// One line with a datanode's progress, and what its chunks wait for.
 fn progress(node: &DatanodeStatus, status: &Status, names: &NodeNames) -> String {
     let line = list::drain_line(node, names, list::now());
     let waits = status.repair.waits.first().filter(|_| status.repair.copying.is_empty());
@@ -330,7 +330,7 @@ mod tests {
         assert_eq!(eta(minute, 400, &left(300)), Some(3 * minute));
         assert_eq!(eta(minute, 400, &left(0)), Some(Duration::ZERO));
         assert_eq!(eta(minute, 400, &left(400)), None);
-        // Writers added to it meanwhile.
+        // Writers have added data meanwhile.
         assert_eq!(eta(minute, 400, &left(500)), None);
     }
 

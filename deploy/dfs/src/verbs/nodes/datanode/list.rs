@@ -70,7 +70,7 @@ fn notes(status: &Status, names: &NodeNames, now: Timestamp) -> Vec<String> {
     lines
 }
 
-/// How far a node is that is to leave, or until when it may be away.
+/// The progress of a datanode's decommissioning, or the end of its maintenance.
 pub fn drain_line(node: &DatanodeStatus, names: &NodeNames, now: Timestamp) -> Option<String> {
     let name = names.of(node.node);
     let (since, chunks, bytes) = match node.duty {

@@ -1,4 +1,4 @@
-//! Takes back a datanode that `dfs cluster add` has prepared, and that has never joined the cluster.
+//! Withdraws a datanode that `dfs cluster add` has prepared, and that has never joined the cluster.
 
 use dfs_cli::cluster_status;
 use dfs_cli::context::{Context, load_config};

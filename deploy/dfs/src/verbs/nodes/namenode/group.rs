@@ -1,4 +1,4 @@
-//! Who the namenodes are, and changing that while they serve.
+//! Lists and changes the members of the namenode group while it is running.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -43,7 +43,7 @@ pub async fn add(context: &Context, name: Option<String>, newcomer: Newcomer) ->
     if newcomer.addrs.is_empty()
         && let Some(member) = change.group.members.iter().find(voter)
     {
-        // An earlier attempt came so far, and was not told; or there was nothing to do.
+        // An earlier attempt got this far without learning the result, or there was nothing to do.
         let (node, start) = (member.node, Instant::now());
         let said = format!("{} is a member of the Raft group", change.name(node));
         return change.conclude(context, [node], Ok(()), said, start).await;
@@ -88,7 +88,7 @@ pub async fn transfer_leader(context: &Context, to: Option<&str>) -> Result {
     context.out.line(format!("{name} is the leader ({})", units::duration(start.elapsed())))
 }
 
-/// The voter that has most of the log; the first of these.
+/// The first of the voters with the most complete log.
 fn best_follower(group: &GroupStatus) -> Result<NodeId> {
     let followers = group.members.iter().filter(|member| Some(member.node) != group.leader);
     let able = followers.filter(|member| member.role == MemberRole::Voter && member.reachable);
@@ -98,7 +98,7 @@ fn best_follower(group: &GroupStatus) -> Result<NodeId> {
     })
 }
 
-/// So long a leader is waited for after a change: an election, and another one.
+/// How long the command waits for a leader after a change. It is enough for two elections.
 const LEADER: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(200);
 
@@ -106,7 +106,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 struct Change {
     dfs: Dfs,
     group: GroupStatus,
-    /// The folder of `dfs up`, locked, if the cluster file is its.
+    /// The locked directory of `dfs up`, if the cluster file belongs to it.
     local: Option<(Layout, dfs_rpc::file_lock::FileLock)>,
 }
 
@@ -133,7 +133,7 @@ impl Change {
         member.filter(|member| !member.name.is_empty()).map_or(format!("namenode {node}"), |member| member.name.clone())
     }
 
-    /// As a leader sees them: what a follower knows may be from before the change.
+    /// The members according to the leader. A follower's list may predate the change.
     async fn members_by_now(&self) -> Result<GroupStatus> {
         let end = Instant::now() + LEADER;
         loop {
@@ -155,7 +155,7 @@ impl Change {
         let number = name.parse().ok().map(NodeId);
         let members = self.group.members.iter().map(|member| (member.node, member.name.clone(), Some(member.addr)));
         let found = node_names::find(name, &members.collect::<Vec<_>>())?;
-        // What an earlier attempt has removed half way is finished by its number.
+        // A namenode that an earlier attempt has half removed can still be named by its ID.
         let used = number.filter(|node| self.group.used.contains(node));
         found.or(used).ok_or_else(|| {
             let names: Vec<_> = self.group.members.iter().map(|member| self.name(member.node)).collect();
@@ -202,8 +202,8 @@ impl Change {
         self.conclude(context, gone.into_iter().chain(new), done.map(drop), said, start).await
     }
 
-    /// Has the files of a local cluster say who the namenodes are by now, and tells how it went. Those of the `touched`
-    /// that are no members (any more) are stopped.
+    /// Writes the current members into the files of a local cluster, and reports the outcome. Stops those of the
+    /// `touched` namenodes that are not members.
     async fn conclude(
         self,
         context: &Context,
@@ -220,7 +220,7 @@ impl Change {
         }
         done?;
         if self.local.is_none() {
-            // It is done, whether or not it can be noted.
+            // The change has been made, even if it cannot be recorded in the files.
             if let Err(failure) = note_members(context, &group) {
                 context.out.warning(format!("a cluster file still lists the old namenodes: {}", failure.message()));
             }
@@ -255,7 +255,7 @@ fn note_members(context: &Context, group: &GroupStatus) -> Result {
     machines::update_keys(&layout, &config)
 }
 
-/// What to do about a refused change.
+/// Adds a hint to the refusal of a change.
 fn explained(error: dfs_client::Error) -> Failure {
     let hint = match error.kind {
         dfs_proto::ErrorKind::InvalidArgument => {

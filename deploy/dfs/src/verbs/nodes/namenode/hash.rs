@@ -1,4 +1,4 @@
-//! Whether all namenodes have the same state.
+//! Checks whether all namenodes have the same state.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use dfs_proto::NodeId;
 use dfs_proto::msg::group::{GroupRequest, GroupStatus};
 use serde_json::json;
 
-/// How long namenodes may lag behind the entry. One that is silent is not waited for.
+/// How long namenodes may take to reach the log entry. The command does not wait for one that is silent.
 const DEADLINE: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(50);
 
@@ -37,7 +37,7 @@ pub async fn run(context: &Context, index: Option<u64>) -> Result {
     }
 }
 
-/// The entry that was checked on request, as the namenode that has most of the log knows it.
+/// The log entry of the requested check, according to the namenode with the most complete log.
 fn newest(before: &GroupStatus, answers: &[GroupStatus], seen: u64) -> Option<u64> {
     let leader = answers.iter().find(|status| Some(status.from) == before.leader);
     leader.or(answers.first())?.checks.last().map(|check| check.index).filter(|index| *index > seen)
@@ -74,6 +74,6 @@ fn print(context: &Context, group: &GroupStatus, index: Option<u64>, hashes: &[O
         let at = index.map_or(String::new(), |index| format!(" at log entry {index}"));
         context.out.line(format!("{}{at}", context.out.paint(tone, word)))?;
     }
-    // Told in the answer already.
+    // The output has already reported the difference.
     if known.len() == 1 { Ok(()) } else { Err(Failure::silent(Exit::Corrupt)) }
 }

@@ -1,4 +1,4 @@
-//! `dfs namenode recover`: what is left when a majority of the namenodes is lost.
+//! `dfs namenode recover`: the last resort when a majority of the namenodes is lost.
 
 use std::path::Path;
 

@@ -13,7 +13,7 @@ use crate::bed::{Bed, DEADLINE};
 const DAY_S: u64 = 86_400;
 const BACKUPS: &str = "<img src=x onerror=alert(4)>";
 
-/// Restarts a node with a certificate that lasts so many days.
+/// Restarts a node with a certificate that is valid for `days`.
 fn shorten(cluster: &Cluster, node: &str, days: u64) {
     let lifetime = Some(Duration::from_secs(days * DAY_S));
     let authority = Authority::load(&cluster.dir().join("pki")).unwrap().with_lifetime(lifetime);

@@ -1,4 +1,4 @@
-//! `sync --delete` and copies whose two sides overlap: nothing is lost on doubt.
+//! `sync --delete` and copies whose two sides overlap. In case of doubt, nothing may be deleted.
 
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -114,7 +114,7 @@ says 2 'into itself' dfs put tree /q/other
 test -e $M/q/other/precious -a -e $M/q/data/f -a -e tree/stale
 "#;
 
-/// These look like overlaps and are none.
+/// These cases look like overlaps but are not.
 const NO_OVERLAP: &str = r#"
 files $M/s/{f,g}; sync $M
 dfs snapshot create before

@@ -1,4 +1,4 @@
-//! A failure that many files share is met once, after the work that is possible.
+//! A copy runs into a failure that affects many files only once, after it has done all the work that it can.
 
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;

@@ -70,7 +70,7 @@ check $M/vanishing out dfs:/vanishing/ out
 says 3 'no such file' dfs sync mistyped/ dfs:/vanished
 "#;
 
-/// An append and a removal in one directory are no move.
+/// An append and a removal in one directory must not be mistaken for a move.
 const APPENDED: &str = r#"
 files src/{log,gone} $M/appended/stale; mv big src
 during $M/appended 'rm src/gone; echo more >>src/log' sync -a --delete src/ dfs:/appended

@@ -25,7 +25,7 @@ pub struct Draft {
 }
 
 impl Draft {
-    /// Takes note of an operation on a file. The model does not predict its version unless its bytes change.
+    /// Records an operation on a file. The model does not predict the file's version unless its bytes change.
     pub fn note_change(&mut self, file: FileId, before: Option<&Version>, after: Option<&Version>) {
         if self.target.is_some_and(|(target, _)| target == file) {
             match before.zip(after) {

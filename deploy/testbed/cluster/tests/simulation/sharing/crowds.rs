@@ -145,7 +145,7 @@ fn changes_send_nothing_to_mounts_that_only_pass_through_their_directory_or_have
         }
         let per_second = (traffic(&team.bed, others()) - before) as f64 / 31.0 / start.elapsed().as_secs_f64();
         println!("{per_second:.1} messages per mount and second, during {CHANGES} changes in {:?}", start.elapsed());
-        // The renewals of the cache lease, and the leader's signs of life.
+        // These messages are the renewals of the cache lease and the leader's keep-alives.
         ensure!(per_second <= 15.0, "{per_second} messages per mount and second");
         ensure!(enter(writer, team.dir, "below").await? == below);
         Ok(())

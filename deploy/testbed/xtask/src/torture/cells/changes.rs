@@ -1,6 +1,6 @@
-//! M16, M16N and M16B: what operators do to a cluster that serves (datanodes leave or may be away, namenodes come and
-//! go, the lead is handed over) while nodes die, or while links are cut. No application notices, nothing is lost, and
-//! each change ends or is taken back.
+//! M16, M16N and M16B: administrative changes to a running cluster while nodes die or links are cut. The changes
+//! decommission datanodes, put them in maintenance, add and remove namenodes, and transfer the leadership. No
+//! application may notice, nothing may be lost, and each change must finish or be cancelled.
 
 mod balanced;
 mod partitioned;
@@ -18,10 +18,10 @@ use crate::torture::run::{Bed, DEADLINE, Run, SHAPE, wait, within};
 pub use balanced::under_kills as balanced_under_kills;
 pub use partitioned::under_partitions;
 
-/// MiB of each of the files that are there all the time, so that there is something to move.
+/// The size of each permanent file, in MiB. These files give the cluster data to move.
 const STANDING_MIB: u64 = 32;
 
-/// Longer than a round: nothing but the operator ends it.
+/// Longer than a round, so that only the operator ends the maintenance.
 const MAINTENANCE: &str = "30m";
 
 pub fn under_kills(run: &mut Run) -> Result<()> {
@@ -51,7 +51,7 @@ pub fn under_kills(run: &mut Run) -> Result<()> {
     Ok(())
 }
 
-/// Files that are there all the time.
+/// Writes the files that exist for the whole cell.
 fn standing(run: &mut Run, bed: &Bed) -> Result<StreamReport> {
     let stream = Stream::start(&bed.mounts[0].join("standing"), STANDING_MIB, run.seed)?;
     stream.go_on(3 * STANDING_MIB, DEADLINE)?;
@@ -62,10 +62,10 @@ fn standing(run: &mut Run, bed: &Bed) -> Result<StreamReport> {
 
 #[derive(Default)]
 struct Figures {
-    /// Kills, and those that came while the change was under way.
+    /// The number of kills, and of those that happened during a change.
     kills: u64,
     in_mid_change: u64,
-    /// How long decommissioning took, from the order to its end.
+    /// How long each decommission took, from the command to its completion.
     drains: Vec<Duration>,
     members: u64,
     hand_overs: u64,
@@ -90,7 +90,7 @@ fn drained(drains: &mut [Duration]) -> Option<String> {
     (count > 0).then(|| format!("{count} decommissioned: p50 {half:.1} s, longest {longest:.1} s"))
 }
 
-/// Orders the change, kills meanwhile, and waits for its end.
+/// Starts the change, kills nodes during it, and waits until it is complete.
 fn change(run: &mut Run, bed: &Bed, turn: &Turn, ledger: &Ledger, figures: &mut Figures) -> Result<String> {
     let Planned::Change { change, kills } = &turn.fault else { unreachable!("plans of changes") };
     match change {
@@ -112,7 +112,7 @@ fn change(run: &mut Run, bed: &Bed, turn: &Turn, ledger: &Ledger, figures: &mut 
         }
         Change::DecommissionCancelled(node) => {
             insist(bed, ["datanode", "decommission", node], || Ok(duty(bed, node)? != "serving"))?;
-            // Taken back at once, while the first one is dead: later there would be nothing left to take back.
+            // Cancel at once, while the first victim is dead. Later, the decommission would already be complete.
             let (first, others) = kills.split_first().context("a change comes with a kill")?;
             let dies = bed.node(first)?;
             figures.in_mid_change += u64::from(duty(bed, node)? == "decommissioning");
@@ -134,7 +134,7 @@ fn change(run: &mut Run, bed: &Bed, turn: &Turn, ledger: &Ledger, figures: &mut 
             let order = ["datanode", "maintenance", node, "--for", MAINTENANCE];
             insist(bed, order, || Ok(duty(bed, node)? == "maintenance"))?;
             let away = process::kill(&bed.cluster, std::slice::from_ref(node))?;
-            // It is dead already, and one at a time is what is promised.
+            // That node is already dead, and the guarantee covers one failure at a time.
             let others: Vec<Target> = kills.iter().filter(|target| **target != named(node)).cloned().collect();
             let killed = kill_each(bed, turn, &others, figures, || Ok(duty(bed, node)? == "maintenance"));
             ledger.go_on(10, DEADLINE)?;
@@ -152,7 +152,7 @@ fn change(run: &mut Run, bed: &Bed, turn: &Turn, ledger: &Ledger, figures: &mut 
     }
 }
 
-/// What a change has left for the check goes: a node that was emptied serves again.
+/// Undoes what a change has left in place for the check: a decommissioned node returns to service.
 fn end(run: &mut Run, bed: &Bed, change: &Change) -> Result<()> {
     let Change::Decommission(node) = change else { return Ok(()) };
     let serves = insist(bed, ["datanode", "recommission", node], || Ok(duty(bed, node)? == "serving"));
@@ -163,7 +163,7 @@ fn named(node: &str) -> Target {
     Target::Node(node.to_owned())
 }
 
-/// Kills one after the other, each back before the next one dies.
+/// Kills the targets in turn. Each restarts before the next one dies.
 fn kill_each(
     bed: &Bed,
     turn: &Turn,
@@ -173,7 +173,7 @@ fn kill_each(
 ) -> Result<()> {
     for target in kills {
         let node = bed.node(target)?;
-        // A moment earlier, since a leader that is dead cannot be asked.
+        // Ask before the kill, because a dead leader cannot answer.
         figures.in_mid_change += u64::from(under_way()?);
         figures.kills += 1;
         let killed = process::kill(&bed.cluster, std::slice::from_ref(&node))?;
@@ -185,8 +185,8 @@ fn kill_each(
     Ok(())
 }
 
-/// Repeats a command, as its own message says, until it has succeeded or what it is for is reached: the leader that is
-/// asked may die before it answers. How often it failed.
+/// Repeats a command, as its error message advises, until it succeeds or `reached` is true. The leader may die before
+/// it answers. Returns the number of failures.
 pub fn insist<const N: usize>(bed: &Bed, args: [&str; N], reached: impl Fn() -> Result<bool>) -> Result<u64> {
     let (end, mut failures) = (Instant::now() + DEADLINE, 0);
     loop {
@@ -195,7 +195,7 @@ pub fn insist<const N: usize>(bed: &Bed, args: [&str; N], reached: impl Fn() -> 
             return Ok(failures);
         }
         failures += 1;
-        // Without a leader nobody can say.
+        // The state is unknown while there is no leader.
         if reached().unwrap_or(false) {
             return Ok(failures);
         }
@@ -207,7 +207,7 @@ pub fn insist<const N: usize>(bed: &Bed, args: [&str; N], reached: impl Fn() -> 
     }
 }
 
-/// The datanode in the leader's status, waited for while there is no leader.
+/// The datanode's entry in the leader's status. Waits while there is no leader.
 fn datanode(bed: &Bed, node: &str) -> Result<Value> {
     let mut found = Value::Null;
     wait(&format!("the leader knows {node}"), DEADLINE, || {
@@ -223,7 +223,7 @@ pub fn duty(bed: &Bed, node: &str) -> Result<String> {
     Ok(datanode(bed, node)?["duty"].as_str().context("a datanode has a duty")?.to_owned())
 }
 
-/// Returns at once for a namenode: those are waited for otherwise.
+/// Returns at once for a namenode, because callers wait for those in another way.
 fn wait_until_live(bed: &Bed, node: &str) -> Result<()> {
     if !bed.cluster.datanodes().iter().any(|name| name == node) {
         return Ok(());
@@ -231,7 +231,7 @@ fn wait_until_live(bed: &Bed, node: &str) -> Result<()> {
     wait(&format!("{node} is heard"), DEADLINE, || Ok(datanode(bed, node)?["state"] == "live")).map(drop)
 }
 
-/// A node that is decommissioned has nothing that anybody counts on.
+/// Checks that the cluster counts no replica on a decommissioned node.
 fn nothing_counts_on(bed: &Bed, node: &str) -> Result<()> {
     let replicas = datanode(bed, node)?["replicas"].clone();
     ensure!(replicas == 0, "{node} is decommissioned, and has {replicas} replicas that count");
@@ -245,7 +245,7 @@ fn nothing_counts_on(bed: &Bed, node: &str) -> Result<()> {
     Ok(())
 }
 
-/// Names of the voters; nobody else may be a member once a change has ended.
+/// The names of the voters. Once a change is complete, the group must have no other member.
 fn voters(bed: &Bed) -> Result<Vec<String>> {
     let listed: Value = serde_json::from_str(&bed.cluster.run(["namenode", "list", "--json"])?)?;
     ensure!(listed["change"].is_null(), "a change is under way: {}", listed["change"]);
@@ -259,7 +259,7 @@ fn voters(bed: &Bed) -> Result<Vec<String>> {
 
 fn one_more_one_less(run: &mut Run, bed: &Bed, turn: &Turn, target: &Target, figures: &mut Figures) -> Result<String> {
     let Planned::Change { kills, .. } = &turn.fault else { unreachable!("plans of changes") };
-    // The first half of the kills come while there is one more, the others while there is one less.
+    // The first half of the kills happen while a namenode is added, and the others while one is removed.
     let (first, second) = kills.split_at(kills.len().div_ceil(2));
     let before = voters(bed)?;
     let grown = before.len() + 1;
@@ -279,7 +279,7 @@ fn one_more_one_less(run: &mut Run, bed: &Bed, turn: &Turn, target: &Target, fig
     Ok(format!("{newcomer} came, {goes} went"))
 }
 
-/// An operator's command goes on in the background while nodes are killed, until it has been reached.
+/// Repeats an operator's command in the background while nodes are killed, until it has taken effect.
 fn meanwhile(
     run: &mut Run,
     bed: &Bed,
@@ -305,7 +305,7 @@ fn meanwhile(
     Ok(())
 }
 
-/// As `kill_each`, in the middle of a change of members, when there may be no agreement on how many there are.
+/// Like `kill_each`, but during a membership change, when the namenodes may disagree on the number of members.
 fn kill_each_now(
     bed: &Bed,
     turn: &Turn,
@@ -326,8 +326,8 @@ fn kill_each_now(
     Ok(())
 }
 
-/// The lead goes round: first undisturbed, then while nodes are killed. A successor that dies does not lead, and then
-/// the old leader or another one does.
+/// Transfers the leadership around the group, first without faults and then while nodes are killed. If the target dies,
+/// the old leader or another namenode leads.
 fn hand_over(run: &mut Run, bed: &Bed, turn: &Turn, times: u64, figures: &mut Figures) -> Result<String> {
     let Planned::Change { kills, .. } = &turn.fault else { unreachable!("plans of changes") };
     let to = bed.node(&Target::Follower(0))?;

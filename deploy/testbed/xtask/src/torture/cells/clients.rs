@@ -1,4 +1,4 @@
-//! M18: a client dies with files open, bytes not synced and locks held.
+//! M18: a client dies with open files, unsynced data and locks.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
@@ -11,7 +11,7 @@ use rustix::fs::{FlockOperation, flock};
 
 use crate::torture::run::{Bed, DEADLINE, Run, wait};
 
-/// The last of them is synced, and with it the names of all.
+/// The last file is synced, which also makes the names of all files durable.
 const FILES: usize = 99;
 const BYTES: usize = 8192;
 
@@ -35,7 +35,7 @@ pub fn die(run: &mut Run) -> Result<()> {
     Ok(())
 }
 
-/// How long locks were held and chunks open after the client had died.
+/// Returns how long the locks stayed held and the chunks stayed open after the client died.
 fn one_death(run: &mut Run, bed: &Bed, number: u64) -> Result<Duration> {
     let name = format!("round{number}");
     let (dies, lives) = (bed.mounts[1].join(&name), bed.mounts[0].join(&name));
@@ -44,7 +44,7 @@ fn one_death(run: &mut Run, bed: &Bed, number: u64) -> Result<Duration> {
     for index in 0..FILES {
         let mut file = File::create_new(dies.join(index.to_string()))?;
         file.write_all(&[index as u8 + 1; BYTES])?;
-        // Half of them are promised; of the others any front part may be there.
+        // Half of the files are synced. Any prefix of the others may survive.
         if index % 2 == 0 {
             file.sync_all()?;
             run.done.acknowledged += 1;

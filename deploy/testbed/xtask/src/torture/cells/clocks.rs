@@ -1,6 +1,6 @@
-//! M14: clocks that jump, that stand elsewhere, and that run at another rate. Nothing is decided by what a wall clock
-//! says, and no two nodes compare what their monotonic ones do: so no application notices, nobody stands for election,
-//! and stamps never go back.
+//! M14: clocks that jump, are offset, or run at another rate. No decision depends on a wall clock, and nodes never
+//! compare their monotonic clocks. So no application may notice, no election may start, and timestamps must never go
+//! backwards.
 
 use std::fs::{self, File};
 use std::os::unix::fs::MetadataExt;
@@ -14,10 +14,10 @@ use crate::torture::cells::kills::with_everybody_at_work;
 use crate::torture::plan::{Kind, Planned, Target, Turn, plan};
 use crate::torture::run::{Bed, DEADLINE, Run, SHAPE, wait};
 
-/// Elections that a round may have for other reasons: a machine that is shared stops for a second now and then.
+/// The number of elections that a round may have for other reasons. A shared machine occasionally stalls for a second.
 const ELECTIONS_MAX: u64 = 3;
 
-/// A clock that drifts is seen when it is off by so much.
+/// A drifting clock counts as detected when it is off by this many seconds.
 const DRIFT_SEEN_S: i64 = 2;
 
 pub fn that_jump(run: &mut Run) -> Result<()> {
@@ -29,7 +29,7 @@ pub fn at_another_rate(run: &mut Run) -> Result<()> {
 }
 
 fn wrong_clocks(run: &mut Run, kind: Kind) -> Result<()> {
-    // Before the cluster, so that it is dropped after it.
+    // Declared before the cluster, so that it is dropped after it.
     let _leftovers = Leftovers::watch();
     let bed = run.plain_bed("clocks", &[])?;
     let clocks = Clocks::install(&bed.cluster, &bed.all_names(), &run.dir)?;
@@ -76,20 +76,20 @@ fn only_forward(stamps: &[i128]) -> Result<()> {
 
 struct WasWrong {
     node: String,
-    /// The cluster has seen how wrong.
+    /// Whether the cluster has measured the clock's error.
     measured: bool,
-    /// Elections that were asked for, or that followed when a leader was killed to be started anew.
+    /// The number of elections that the test requested, or caused by killing a leader to restart it.
     caused: u64,
 }
 
-/// Does `meanwhile` with the clock wrong.
+/// Runs `meanwhile` while the clock is wrong.
 fn wrong_clock(bed: &Bed, clocks: &Clocks, turn: &Turn, meanwhile: impl FnOnce() -> Result<()>) -> Result<WasWrong> {
     match &turn.fault {
         Planned::ClockJump { target, seconds } => {
             let node = bed.node(target)?;
             let wrong = clocks.jump(&node, *seconds)?;
             let begun = Instant::now();
-            // What can be measured is the difference between a datanode and the leader.
+            // The cluster measures only the skew between a datanode and the leader.
             let measurable = *target == Target::Leader || bed.cluster.datanodes().contains(&node);
             if measurable {
                 wait(&format!("the clock of {node} is seen to be wrong"), DEADLINE, || skewed(bed, *seconds))?;
@@ -106,10 +106,10 @@ fn wrong_clock(bed: &Bed, clocks: &Clocks, turn: &Turn, meanwhile: impl FnOnce()
             bed.cluster.wait_caught_up(DEADLINE)?;
             let leads = *target == Target::Leader;
             if leads && bed.cluster.leader(DEADLINE)? != node {
-                // It was killed for it, and leads no more.
+                // The restart has cost the node its leadership.
                 bed.cluster.run(["namenode", "transfer-leader", &node])?;
             }
-            // What can be measured is the difference between a datanode and the leader.
+            // The cluster measures only the skew between a datanode and the leader.
             let measurable = leads || bed.cluster.datanodes().contains(&node);
             if measurable {
                 wait(&format!("the clock of {node} is seen to drift"), DEADLINE, || skewed(bed, DRIFT_SEEN_S))?;
@@ -135,7 +135,7 @@ fn wrong_clock(bed: &Bed, clocks: &Clocks, turn: &Turn, meanwhile: impl FnOnce()
     }
 }
 
-/// Whether a datanode's clock and the leader's differ by most of that.
+/// Whether a datanode's clock differs from the leader's by more than 90% of `seconds`.
 fn skewed(bed: &Bed, seconds: i64) -> Result<bool> {
     let Ok(status) = bed.cluster.status() else { return Ok(false) };
     let nodes = status["datanodes"].as_array().cloned().unwrap_or_default();
@@ -151,13 +151,13 @@ fn uptime_differs(bed: &Bed, node: &str, seconds: u64) -> Result<bool> {
     Ok(text.lines().filter_map(offset).filter(|offset| *offset == seconds).count() == 2)
 }
 
-/// The term, as the leader has it.
+/// The leader's current term.
 fn term(bed: &Bed) -> Result<u64> {
     bed.cluster.leader(DEADLINE)?;
     bed.cluster.status()?["term"].as_u64().context("a status has a term")
 }
 
-/// When a new file was made, in nanoseconds, as its inode says.
+/// Creates a file, and returns the timestamp of its inode in nanoseconds.
 fn stamp(bed: &Bed, part: usize, when: &str) -> Result<i128> {
     let name = format!("stamp{part}-{when}");
     File::create_new(bed.mounts[0].join(&name))?;

@@ -1,5 +1,5 @@
-//! M6: a namenode, a datanode and a mount die at the k-th call that changes a disk or tells somebody something, while
-//! the cluster repairs, scrubs, makes snapshots, compacts, empties a datanode and deletes.
+//! M6: a namenode, a datanode and a mount die at the k-th system call that changes a disk or sends a message. Meanwhile
+//! the cluster repairs, scrubs, takes Raft snapshots, compacts, decommissions a datanode and deletes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,19 +15,20 @@ use crate::torture::cells::kills::wait_until_live;
 use crate::torture::plan::{CRASHES_BETWEEN_CHECKS, CRASHING_MOUNT, During, Kind, Planned, Target, Turn, plan};
 use crate::torture::run::{Bed, DEADLINE, Run, SHAPE, wait};
 
-/// Calls come with the work: a number that is not reached by then is not reached by this kind of node.
+/// The workload causes calls continuously, so a count that a node has not reached after this time is out of reach for
+/// its role.
 const STRIKE_DEADLINE: Duration = Duration::from_millis(1500);
 
-/// Deleted chunks leave the disk soon, and every replica has its turn to be verified.
+/// Datanode settings with which deleted chunks leave the disk soon, and the scrub reaches every replica.
 const BUSY_DISKS: &str = "trash_delay_s = 1\nscrub_period_s = 60\n";
 
-/// None leads for long.
+/// Namenode settings that start background work early, because no leader lasts long.
 const BUSY_LEADERS: &str = "[timers]\ncompaction_after_ms = 500\nmerge_after_ms = 500\n";
 
 /// Files whose chunks are compacted.
 const FRONTS: &str = "fronts";
 
-/// Writers on the mount that dies.
+/// The number of writers on the mount that dies.
 const WRITERS_ON_IT: usize = 2;
 
 /// Crash points that were planned, and those that were reached.
@@ -37,11 +38,11 @@ struct Count {
     struck: u64,
 }
 
-/// By role, and by what the cluster did.
+/// The counts by role and by the cluster's background work.
 type Counts = BTreeMap<(&'static str, &'static str), Count>;
 
 pub fn at_calls(run: &mut Run) -> Result<()> {
-    // Whoever dies leaves open chunks, for which room is kept until its lease ends.
+    // A process that dies leaves open chunks, whose space stays reserved until its lease ends.
     let bed = run.roomy_bed("crashes", &[])?;
     bed.cluster.configure_datanodes(BUSY_DISKS)?;
     bed.cluster.configure_namenodes(BUSY_LEADERS)?;
@@ -66,8 +67,8 @@ pub fn at_calls(run: &mut Run) -> Result<()> {
     Ok(())
 }
 
-/// Turns during which the cluster has the same to do, with one ledger. What an earlier part has `left` is deleted
-/// meanwhile.
+/// Runs the turns that have the same background work, with one ledger. Meanwhile it deletes what an earlier part has
+/// `left`.
 fn one_part(
     run: &mut Run,
     bed: &Bed,
@@ -108,7 +109,7 @@ fn one_part(
     Ok(())
 }
 
-/// Begins what takes as long as a part.
+/// Starts the background work that lasts for a whole part.
 fn begin<'a>(bed: &'a Bed, during: &During) -> Result<Option<Fault<'a>>> {
     match during {
         During::Repair(node) => process::kill(&bed.cluster, std::slice::from_ref(node)).map(Some),
@@ -116,7 +117,8 @@ fn begin<'a>(bed: &'a Bed, during: &During) -> Result<Option<Fault<'a>>> {
     }
 }
 
-/// Orders what has to be ordered again and again. It fails where the leader dies of its crash point.
+/// Requests the background work that must be requested repeatedly. The command fails if the leader dies at its crash
+/// point.
 fn order(bed: &Bed, during: &During, round: u64) -> Result<()> {
     let args = match during {
         During::Serving | During::Repair(_) => return Ok(()),
@@ -144,7 +146,8 @@ fn end(bed: &Bed, during: &During, dead: Option<Fault>) -> Result<()> {
     }
 }
 
-/// One process of each role dies, or does not come to its call; all are back at the end.
+/// Sets a crash point for one process of each role. Each dies or never reaches its call, and all are running again at
+/// the end.
 fn one_turn(run: &mut Run, bed: &Bed, turn: &Turn, ledger: &Ledger, counts: &mut Counts) -> Result<()> {
     let Planned::Crashes { points, during } = &turn.fault else { unreachable!("plans of crash points") };
     run.done.rounds += 1;
@@ -159,7 +162,7 @@ fn one_turn(run: &mut Run, bed: &Bed, turn: &Turn, ledger: &Ledger, counts: &mut
     }
     order(bed, during, number)?;
     let all = || Ok(armed.iter().all(|(_, crash, _)| crash.has_struck()));
-    // Those that have not struck by then are not counted.
+    // Crash points that have not been reached by then are not counted.
     let _ = wait("they strike", STRIKE_DEADLINE, all);
     let mut outcome = Vec::new();
     for (role, crash, node) in armed {
@@ -178,7 +181,7 @@ fn one_turn(run: &mut Run, bed: &Bed, turn: &Turn, ledger: &Ledger, counts: &mut
         }
     }
     run.verdict.hold(Invariant::CallsEnd, ledger.go_on(10, DEADLINE))?;
-    // Its errors are those of a file system that was taken away.
+    // The writers' errors are expected, because their file system went away.
     let report = dying.abandon()?;
     run.done.acknowledged += report.steps;
     let there = bed.mounts[0].join(format!("on-it{number}"));

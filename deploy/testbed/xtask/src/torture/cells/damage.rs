@@ -1,4 +1,4 @@
-//! M8, M9 and M10: disks that return something else than was written.
+//! M8, M9 and M10: disks that return corrupted data.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,15 +13,15 @@ use dfs_cluster::{Dice, DiskReplica, Invariant, OnError, Stream, check_at_rest, 
 
 use crate::torture::run::{Bed, DEADLINE, Run, wait};
 
-/// The shortest period that a datanode accepts, so that a scrub of everything can be waited for.
+/// The shortest period that a datanode accepts, so that the test can wait for a full scrub.
 const SCRUB_PERIOD: &str = "scrub_period_s = 60\n";
 
-/// Two periods and the repair.
+/// Enough for two scrub periods and the repair.
 const HEAL_DEADLINE: Duration = Duration::from_secs(240);
 
 const STREAM_MIB: u64 = 24;
 
-/// Replicas are damaged while others of the chunk are whole: first one of each chunk, then two.
+/// Damages replicas while each chunk keeps an intact one: first one replica of each chunk, and then two.
 pub fn of_replicas(run: &mut Run) -> Result<()> {
     let bed = run.bed("damage", &[])?;
     bed.cluster.configure_datanodes(SCRUB_PERIOD)?;
@@ -104,7 +104,8 @@ fn damage_copies(bed: &Bed, copies: usize, dice: &mut Dice) -> Result<Vec<String
     Ok(done)
 }
 
-/// Bytes that are damaged on every disk are errors; everything else is there, and fsck names the file.
+/// Damages the same bytes on every disk. Reading them must fail, all other data must be readable, and fsck must name
+/// the file.
 pub fn of_all_replicas(run: &mut Run) -> Result<()> {
     let bed = run.bed("all", &[])?;
     let mut dice = Dice::apart(run.seed, "damage of all");
@@ -119,7 +120,7 @@ pub fn of_all_replicas(run: &mut Run) -> Result<()> {
             let file = fs::File::create(bed.mounts[0].join(name))?;
             file.write_all_at(&bytes, 0)?;
             file.sync_all()?;
-            // The file after it goes into another chunk.
+            // The next file goes into another chunk.
             drop(file);
             check_at_rest(&bed.cluster, DEADLINE, &mut run.verdict)?;
         }
@@ -148,10 +149,10 @@ pub fn of_all_replicas(run: &mut Run) -> Result<()> {
     Ok(())
 }
 
-/// Bytes of a frame: what a read has to be aligned to so that it asks for no others.
+/// The size of a frame. A read that is aligned to it touches no other frame.
 const PIECE: u64 = 64 << 10;
 
-/// Damages the same byte of all replicas of a chunk of the file. Returns where in the file it was.
+/// Damages the same byte in all replicas of one of the file's chunks. Returns its offset in the file.
 fn lose_a_frame(bed: &Bed, path: &Path, dice: &mut Dice) -> Result<u64> {
     let lines = fsck(&bed.cluster)?;
     let name = format!("/{}", path.display());
@@ -166,7 +167,7 @@ fn lose_a_frame(bed: &Bed, path: &Path, dice: &mut Dice) -> Result<u64> {
     Ok(number("file_offset")? + within)
 }
 
-/// Numbers of the pieces that cannot be read. What can be read must be right.
+/// Returns the numbers of the pieces that cannot be read, and checks that the others are correct.
 fn read_in_pieces(run: &mut Run, path: &Path, written: &[u8]) -> Result<Vec<u64>> {
     let direct = rustix::fs::OFlags::DIRECT.bits().cast_signed();
     let file = fs::OpenOptions::new().read(true).custom_flags(direct).open(path)?;
@@ -198,10 +199,11 @@ fn random_bytes(seed: u64, len: usize) -> Vec<u8> {
     bytes
 }
 
-/// So often the leader is killed to have the damaged namenode elected, if it runs.
+/// The most leader kills with which the test tries to get the damaged namenode elected, if it is running.
 const ELECTIONS_MAX: usize = 6;
 
-/// A bit flips in a database of one namenode: it refuses, or it is as good as the others; it never leads with a hole.
+/// Flips a bit in a database of one namenode. The namenode must either refuse to run or have the same state as the
+/// others. It must never lead with missing data.
 pub fn of_a_namenode(run: &mut Run) -> Result<()> {
     let mut dice = Dice::apart(run.seed, "databases");
     let mut refused = 0;
@@ -209,7 +211,7 @@ pub fn of_a_namenode(run: &mut Run) -> Result<()> {
         if !run.goes_on() {
             break;
         }
-        // A node that refuses is not repaired here.
+        // This cell does not repair a namenode that refuses to run, so each round gets a new cluster.
         let bed = run.bed(&format!("round{number}"), &[])?;
         refused += u64::from(one_database(run, &bed, number, &mut dice)?);
         run.done.rounds += 1;
@@ -223,7 +225,7 @@ fn one_database(run: &mut Run, bed: &Bed, number: u64, dice: &mut Dice) -> Resul
     ledger.go_on(dice.between(50, 300), DEADLINE)?;
     let node = dice.pick(&bed.cluster.namenodes()).clone();
     if dice.one_in(2) {
-        // Tables come with it, and a log that begins later.
+        // The purge creates table files, and a log that starts later.
         let _ = bed.cluster.output(["namenode", "purge-log"])?;
         ledger.go_on(20, DEADLINE)?;
     }
@@ -243,9 +245,9 @@ fn one_database(run: &mut Run, bed: &Bed, number: u64, dice: &mut Dice) -> Resul
                 break;
             }
             let killed = process::kill(&bed.cluster, &[leader])?;
-            // It may refuse only now, and then there is no majority until the other is back, which must not take as
-            // long as writers wait. The question who leads may: to start a program, the files that this one writes are
-            // flushed in the child (`Ledger`), as at each close.
+            // The damaged namenode may exit only now. There is then no majority until the killed one returns, which
+            // must happen before the writers time out. The query for the leader can block that long: its child process
+            // inherits the files of the `Ledger`, and flushes them when it closes them.
             std::thread::scope(|scope| {
                 let asking = scope.spawn(|| bed.cluster.leader(DEADLINE));
                 wait("a leader", DEADLINE, || Ok(!bed.cluster.is_running(&node) || asking.is_finished()))?;
@@ -290,13 +292,13 @@ fn pick_database_file(data: &Path, dice: &mut Dice) -> Result<PathBuf> {
             }
         }
     }
-    // Folders are listed in any order.
+    // A folder's entries are listed in no fixed order.
     files.sort();
     Ok(dice.pick(&files).clone())
 }
 
-/// Whether it runs and has caught up, or has ended by itself. `said` is how long its log was before it was started:
-/// what the others say of it may be older than that.
+/// Returns whether the namenode runs and has caught up, or has exited by itself. `said` is the length of its log before
+/// the start, because the other namenodes' reports about it may be older than that.
 fn stays_up(bed: &Bed, node: &str, said: usize) -> Result<bool> {
     wait("the namenode answers or ends", DEADLINE, || {
         let started = bed.cluster.log_since(node, said).contains("namenode started");

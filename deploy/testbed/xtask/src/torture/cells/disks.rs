@@ -1,4 +1,4 @@
-//! M7 and M21: disks that fail to sync, and disks that are slow to.
+//! M7 and M21: disks whose syncs fail or are slow.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use dfs_cluster::{Invariant, OnError};
 use crate::torture::plan::{Kind, Planned, Target, Turn, plan};
 use crate::torture::run::{Bed, DEADLINE, Run, SHAPE, wait};
 
-/// After a failed sync nobody believes that disk again, so each round has a cluster of its own.
+/// The cluster never trusts a disk again after a failed sync, so each round has its own cluster.
 pub fn sync_fails(run: &mut Run) -> Result<()> {
     for (number, turn) in (1..).zip(plan(Kind::FailingSyncs, run.seed, run.rounds, SHAPE)) {
         if !run.goes_on() {
@@ -39,10 +39,10 @@ fn one_failing_sync(run: &mut Run, bed: &Bed, number: u64, turn: &Turn) -> Resul
     run.verdict.hold(Invariant::CallsEnd, ledger.go_on(50, DEADLINE))?;
     let report = ledger.abandon()?;
     run.expect_no_errors(&report.errors);
-    // Whatever was acknowledged on the word of the failed disk would be gone now.
+    // The power cut would lose any data whose acknowledgement relied on the failed disk.
     let mut nodes = bed.cluster.nodes();
     if matches!(target, Target::Node(_)) {
-        // It stays away until an operator has replaced its disk.
+        // The node stays down until an operator has replaced its disk.
         nodes.retain(|name| *name != node);
         bed.cluster.kill(&node)?;
     }
@@ -65,7 +65,7 @@ fn volume_has_failed(bed: &Bed, node: &str) -> Result<bool> {
     Ok(volumes.flatten().any(|volume| !volume["failed"].is_null()))
 }
 
-/// How long what is measured is run.
+/// The number of steps in one measurement.
 const MEASURED_STEPS: u64 = 300;
 
 pub fn slow_syncs(run: &mut Run) -> Result<()> {
@@ -93,7 +93,7 @@ pub fn slow_syncs(run: &mut Run) -> Result<()> {
     Ok(())
 }
 
-/// The time within which 99 of 100 calls return.
+/// The 99th percentile of the calls' durations.
 fn measure(run: &mut Run, bed: &Bed, name: &str) -> Result<Duration> {
     let ledger = bed.ledger(name, run.seed, OnError::Stop)?;
     run.verdict.hold(Invariant::CallsEnd, ledger.go_on(MEASURED_STEPS, DEADLINE))?;

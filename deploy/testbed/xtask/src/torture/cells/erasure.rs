@@ -108,7 +108,7 @@ fn during_coding(run: &mut Run, strike: Strike) -> Result<()> {
     control(run, "a truncated parity chunk fails the audit", erasure::audit(&scene.cluster).is_err())
 }
 
-/// Brings about the step, strikes during it, and starts everything again. Returns the nodes that were struck.
+/// Triggers the step, injects the fault during it, and restarts everything. Returns the affected nodes.
 fn interrupt(scene: &mut Scene, round: Round<Step>, strike: Strike) -> Result<Vec<String>> {
     let (step, directory) = (round.step, scene.write(round.number)?);
     let mut marks = LogMarks::now(&scene.cluster);
@@ -180,7 +180,7 @@ pub fn damaged_parity(run: &mut Run) -> Result<()> {
         let parity = scene.dice.pick(&stripe.parity).on_disk(&scene.cluster)?;
         let done = damage::damage(&parity, kind, &mut scene.dice)?;
         if round.is_multiple_of(2) {
-            // Decoding comes upon the damage before a scrub does.
+            // Decoding finds the damage before a scrub does.
             let killed = process::kill(&scene.cluster, &stripe.data[0].nodes)?;
             scene.check_files(run)?;
             killed.undo()?;

@@ -1,5 +1,5 @@
-//! Files of which only the front stays: each leaves a chunk behind that is mostly dead, so that what lives in it is
-//! copied elsewhere. The fronts were synced, and must be right whatever died meanwhile.
+//! Files that are truncated to a short prefix, their *front*. Each leaves a mostly dead chunk, whose live data
+//! compaction then copies. The fronts were synced, so they must be correct whichever process dies.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -23,7 +23,7 @@ fn path(folder: &Path, number: u64) -> PathBuf {
     folder.join(format!("front{number}"))
 }
 
-/// Writes a file, syncs it, and cuts it to its front.
+/// Writes a file, syncs it, and truncates it to its front.
 pub fn leave(folder: &Path, number: u64) -> Result<()> {
     let path = path(folder, number);
     let write = || {
@@ -37,7 +37,7 @@ pub fn leave(folder: &Path, number: u64) -> Result<()> {
     write().with_context(|| format!("write {}", path.display()))
 }
 
-/// Compares the fronts of these numbers. `folder` is best one of another mount: its kernel has no pages of them.
+/// Checks the fronts with these numbers. `folder` should be on another mount, whose kernel has not cached them.
 pub fn check(folder: &Path, numbers: &[u64], verdict: &mut Verdict) {
     for number in numbers {
         let path = path(folder, *number);

@@ -1,5 +1,6 @@
-//! M20: peers that mean harm, while applications work. Strangers send noise, what they have overheard, and beginnings
-//! of handshakes to every port of every node; intruders have certificates, but of another cluster or for another role.
+//! M20: hostile peers while applications work. *Strangers* have no certificate, and send noise, recorded datagrams and
+//! unfinished handshakes to every port of every node. *Intruders* have certificates, but for another cluster or another
+//! role.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,28 +16,28 @@ use dfs_cluster::{Cluster, Invariant, Layout, Ledger, OnError, output_within};
 use crate::torture::plan::{Kind, Planned, plan};
 use crate::torture::run::{Bed, DEADLINE, Run, SHAPE};
 
-/// Steps before anything is measured: by then databases and caches have what they keep.
+/// The number of steps before the measurement, after which databases and caches have reached their steady size.
 const WARM_UP_STEPS: u64 = 600;
 
 /// How long the rate is measured before each round.
 const QUIET: Duration = Duration::from_secs(20);
 
-/// What a node may grow by while it is under attack.
+/// How much a node's memory may grow during an attack.
 const GROWTH_MAX: u64 = 64 << 20;
 
-/// Clients that begin connections to nobody, for their first datagrams.
+/// The number of clients that connect to a silent address, so that the test can record their first datagrams.
 const BEGINNERS: usize = 12;
 
-/// A client that is refused may try again for a while: whatever it was going to do, it has not done by then.
+/// A refused client may keep retrying. If it has not succeeded after this time, the attempt counts as refused.
 const INTRUDER_DEADLINE: Duration = Duration::from_secs(8);
 
-/// An intruder is a whole client that starts: more often it would be the load of these that is measured.
+/// Each intrusion starts a whole client. More frequent ones would make the test measure the load of those starts.
 const INTRUSION_EVERY: Duration = Duration::from_secs(1);
 
-/// Made, removed, and then sent again a thousand times.
+/// A client creates and removes this folder, and the test replays its datagrams a thousand times.
 const OVERHEARD: &str = "/overheard";
 
-/// What an intruder would make.
+/// The path that an intruder tries to create.
 const INTRUDED: &str = "/intruded";
 
 pub fn peers(run: &mut Run) -> Result<()> {
@@ -86,14 +87,14 @@ pub fn peers(run: &mut Run) -> Result<()> {
     Ok(())
 }
 
-/// What a while of work was like.
+/// The measurements from one period of work.
 struct Observed {
     steps_per_second: f64,
-    /// The node that grew most, and by how much at most.
+    /// The node whose memory grew most, and its peak growth.
     growth: (String, u64),
 }
 
-/// Lets the ledger work, and looks at the memory of every node meanwhile.
+/// Samples the memory of every node while the ledger works.
 fn observe(bed: &Bed, ledger: &Ledger, time: Duration) -> Result<Observed> {
     let nodes = bed.cluster.nodes();
     let resident = || nodes.iter().map(|node| bed.cluster.resident_bytes(node)).collect::<Result<Vec<u64>>>();
@@ -117,7 +118,7 @@ fn pids(bed: &Bed) -> Result<Vec<(String, i32)>> {
     names.map(|name| Ok((name.clone(), bed.cluster.pid(&name)?.as_raw_nonzero().get()))).collect()
 }
 
-/// All of them are the processes that they were.
+/// Checks that every node is still the same process.
 fn unharmed(bed: &Bed, pids: &[(String, i32)]) -> Result<()> {
     for (name, pid) in pids {
         let same = bed.cluster.is_running(name) && bed.cluster.pid(name)?.as_raw_nonzero().get() == *pid;
@@ -135,8 +136,8 @@ fn judge(run: &mut Run, bed: &Bed, loud: &Observed, sent: &AssaultReport, tried:
             format!("{node} grew by {} MiB while it was sent {} datagrams", bytes >> 20, sent.datagrams()),
         ),
     }
-    // What a client had done once is not done again because somebody repeats its datagrams; and what an intruder was
-    // refused has not happened all the same.
+    // Replayed datagrams must not repeat a client's operation, and an intruder's refused request must have had no
+    // effect.
     for (path, invariant) in [(OVERHEARD, Invariant::NothingTwice), (INTRUDED, Invariant::NothingAllowedInError)] {
         match bed.cluster.output(["test", "-e", path]).map(|output| output.status.code()) {
             Ok(Some(1)) => run.verdict.fine(invariant, 1),
@@ -156,7 +157,7 @@ fn judge(run: &mut Run, bed: &Bed, loud: &Observed, sent: &AssaultReport, tried:
     }
 }
 
-/// Nobody has changed who the nodes are and what they are for.
+/// Checks that the cluster's nodes and their roles are unchanged.
 fn as_before(bed: &Bed) -> Result<()> {
     let status = bed.cluster.status()?;
     let nodes = |kind: &str| status[kind].as_array().cloned().unwrap_or_default();
@@ -167,7 +168,7 @@ fn as_before(bed: &Bed) -> Result<()> {
     Ok(())
 }
 
-/// What clients send: one that makes a folder and removes it again, and some that find nobody.
+/// Records the datagrams of a client that creates and removes a folder, and of several clients that get no answer.
 fn overhear(bed: &Bed, dir: &Path) -> Result<Recording> {
     let text = fs::read_to_string(bed.cluster.config())?;
     let nodes: Vec<_> = addresses_in(&text);
@@ -194,7 +195,7 @@ fn overhear(bed: &Bed, dir: &Path) -> Result<Recording> {
             }
         } else {
             std::thread::scope(|scope| {
-                // Each draws numbers of its own for its connections. That none of them is answered is what is wanted.
+                // Each client chooses its own connection IDs. None of them gets an answer, as intended.
                 let clients = (0..BEGINNERS)
                     .map(|_| scope.spawn(|| output_within(&mut dfs(&["ls", "/"]), Duration::from_secs(3)).map(drop)));
                 let clients: Vec<_> = clients.collect();
@@ -213,7 +214,7 @@ fn addresses_in(text: &str) -> Vec<String> {
     addresses.map(str::to_owned).collect()
 }
 
-/// The text of a cluster file whose certificates are found from anywhere.
+/// The text of a cluster file whose certificate paths work from any directory.
 struct ClusterFile(String);
 
 impl ClusterFile {
@@ -246,7 +247,7 @@ impl ClusterFile {
     }
 }
 
-/// Those who have a certificate, and nothing that they may do with it.
+/// Clients that have a certificate but no permission to use it.
 struct Intruders<'a> {
     bed: &'a Bed,
     intruders: Vec<Intruder>,
@@ -254,7 +255,7 @@ struct Intruders<'a> {
 
 struct Intruder {
     who: &'static str,
-    /// The cluster with its own certificate.
+    /// The cluster file with this intruder's certificate.
     file: PathBuf,
     commands: Vec<Vec<&'static str>>,
 }
@@ -263,7 +264,7 @@ struct Intruder {
 struct Tried {
     who: &'static str,
     command: String,
-    /// What was said, if it was accepted.
+    /// The output of the attempt, if the cluster accepted it.
     accepted: Option<String>,
 }
 
@@ -274,7 +275,7 @@ impl<'a> Intruders<'a> {
             let path = run.dir.join(name);
             fs::write(&path, &file.0).with_context(|| path.display().to_string()).map(|()| path)
         };
-        // The file itself is as good as the cluster's own: only what is changed below can be the reason of a refusal.
+        // This file is as valid as the cluster's own, so only the changes below can cause a refusal.
         let proper = write("proper.toml", &own)?;
         let listed = bed.cluster.dfs(["ls", "/"]).env("DFS_CLUSTER", proper).output()?;
         ensure!(listed.status.success(), "a copy of the cluster file: {}", String::from_utf8_lossy(&listed.stderr));
@@ -313,7 +314,7 @@ impl<'a> Intruders<'a> {
         Ok(Intruders { bed, intruders })
     }
 
-    /// Each of them tries one thing after the other while `work` goes on.
+    /// Lets each intruder make one attempt after the other while `work` runs.
     fn while_they_try<T>(&self, work: impl FnOnce() -> T) -> Result<(T, Vec<Tried>)> {
         let stop = AtomicBool::new(false);
         std::thread::scope(|scope| {
@@ -345,12 +346,12 @@ impl<'a> Intruders<'a> {
     }
 }
 
-/// The certificates of a cluster that is like this one and has nothing to do with it.
+/// Creates the certificates of a similar but unrelated cluster.
 fn foreign(run: &Run) -> Result<PathBuf> {
     let layout =
         Layout { namenodes: 1, datanodes: 1, replication: 1, extra: vec!["--quiet".to_owned()], ..Layout::default() };
     let dir = run.dir.join("foreign");
-    // Stopped as it is dropped; its files stay.
+    // Dropping the cluster stops it, and keeps its files.
     drop(Cluster::up(&run.program, &dir, layout).context("start a foreign cluster")?);
     Ok(dir.join("pki"))
 }
@@ -360,13 +361,13 @@ struct Figures {
     datagrams: u64,
     seconds: f64,
     attempts: usize,
-    /// The most that any node grew by: without and with the attack.
+    /// The largest growth of any node, without and with the attack.
     growth_quiet: u64,
     growth_loud: u64,
     kinds: BTreeMap<String, u64>,
     sent_bytes: u64,
     answer_bytes: u64,
-    /// Steps a second: without and with the attack.
+    /// Steps per second, without and with the attack.
     rates: Vec<(f64, f64)>,
 }
 

@@ -1,6 +1,6 @@
-//! M17: namenodes that find nothing on their disks, or an older copy of it. With what they have forgotten, a majority
-//! could lead that lacks what was acknowledged: so they take part in nothing until an operator has replaced them, and
-//! where a majority has forgotten, nobody serves.
+//! M17: namenodes that start with an empty disk, or with an older copy of their data. They could form a majority that
+//! lacks acknowledged changes, so they must take no part until an operator has replaced them. If a majority has lost
+//! its data, the cluster must not serve.
 
 use std::fs;
 use std::sync::mpsc;
@@ -14,10 +14,10 @@ use dfs_cluster::{Invariant, Ledger, OnError};
 use crate::torture::plan::{Disk, Kind, Planned, Target, Turn, plan};
 use crate::torture::run::{Bed, DEADLINE, Run, SHAPE, wait};
 
-/// What a refused namenode tells its operator to do.
+/// The command that a refused namenode recommends to its operator.
 const REMEDY: &str = "dfs namenode replace";
 
-/// How long it is looked whether anything is served that should not be. Clients wait longer for a leader.
+/// How long the test checks that nothing is served. Clients wait longer than this for a leader.
 const REFUSAL: Duration = Duration::from_secs(15);
 
 /// The ledger's folder.
@@ -45,18 +45,18 @@ pub fn forgotten(run: &mut Run) -> Result<()> {
     Ok(())
 }
 
-/// What came of a round.
+/// The result of a round.
 struct Done {
     refusals: u64,
-    /// How long it took to replace the lost one.
+    /// How long it took to replace the lost namenode.
     replaced: Option<Duration>,
     outcome: String,
 }
 
-/// One of three: it is refused, the others serve, and a replacement takes its place.
+/// One of three namenodes loses its data. It is refused, the others keep serving, and a new namenode replaces it.
 fn one(run: &mut Run, bed: &Bed, number: u64, turn: &Turn) -> Result<Done> {
     let Planned::Forgotten { targets, disk, away } = &turn.fault else { unreachable!("plans of forgotten disks") };
-    // With another one away there is no majority for a moment.
+    // With another namenode down, there is briefly no majority.
     let on_error = if *away { OnError::GoOn } else { OnError::Stop };
     let ledger = bed.ledger(LEDGER, run.seed.wrapping_add(number), on_error)?;
     bed.work(&ledger, turn)?;
@@ -72,7 +72,7 @@ fn one(run: &mut Run, bed: &Bed, number: u64, turn: &Turn) -> Result<Done> {
         refusals += refused(run, bed, &node, REMEDY)?;
         absent.map_or(Ok(()), Fault::undo)?;
     }
-    // Nor does it help to try again, with everybody there.
+    // A second start must fail too, even with all other nodes running.
     bed.cluster.leader(DEADLINE)?;
     refusals += refused(run, bed, &node, REMEDY)?;
     run.verdict.hold(Invariant::CallsEnd, ledger.go_on(20, DEADLINE))?;
@@ -83,7 +83,7 @@ fn one(run: &mut Run, bed: &Bed, number: u64, turn: &Turn) -> Result<Done> {
             Some(took)
         }
         Disk::Old => {
-            // Its own disk turns up again: with that it is who it was, and no operator is needed.
+            // The namenode's own disk returns, so it rejoins without an operator.
             lost.undo()?;
             run.verdict.hold(Invariant::NamenodesAgree, bed.cluster.wait_caught_up(DEADLINE))?;
             run.verdict.hold(Invariant::OneLeader, lead(bed, &node))?;
@@ -104,8 +104,8 @@ fn one(run: &mut Run, bed: &Bed, number: u64, turn: &Turn) -> Result<Done> {
     Ok(Done { refusals, replaced, outcome })
 }
 
-/// Two of three: what the third has may not be all that was acknowledged, so it serves nobody, and what the two have is
-/// no beginning of anything. When their own disks turn up again, everything is there.
+/// Two of three namenodes lose their data. The third may lack acknowledged changes, so it must not serve, and the two
+/// must not form a new cluster. When their own disks return, all data must be there.
 fn two(run: &mut Run, bed: &Bed, number: u64, turn: &Turn) -> Result<Done> {
     let Planned::Forgotten { targets, disk, away } = &turn.fault else { unreachable!("plans of forgotten disks") };
     let ledger = bed.ledger(LEDGER, run.seed.wrapping_add(number), OnError::GoOn)?;
@@ -116,7 +116,7 @@ fn two(run: &mut Run, bed: &Bed, number: u64, turn: &Turn) -> Result<Done> {
     let lost = forget(bed, &nodes, *disk, turn, &ledger)?;
     let mut refusals = 0;
     if *away {
-        // Nobody is there who remembers. They wait for one, whatever they find in their configuration.
+        // No namenode that knows them is running. They must wait for one, regardless of their configuration.
         let absent = process::kill(&bed.cluster, std::slice::from_ref(&third))?;
         nodes.iter().try_for_each(|node| bed.cluster.start(node))?;
         nothing_is_served(run, bed, &ledger, &third)?;
@@ -143,7 +143,7 @@ fn two(run: &mut Run, bed: &Bed, number: u64, turn: &Turn) -> Result<Done> {
     Ok(Done { refusals, replaced: None, outcome })
 }
 
-/// Stops the nodes and takes away what they have. Each has its own data again when its fault is undone.
+/// Stops the nodes and takes their data away. Undoing a node's fault restores its data.
 fn forget<'a>(bed: &'a Bed, nodes: &[String], disk: Disk, turn: &Turn, ledger: &Ledger) -> Result<Vec<Fault<'a>>> {
     let mut images = Vec::new();
     if disk == Disk::Old {
@@ -152,7 +152,7 @@ fn forget<'a>(bed: &'a Bed, nodes: &[String], disk: Disk, turn: &Turn, ledger: &
             images.push(OldImage::take(&bed.cluster, node, aside)?);
             bed.cluster.wait_caught_up(DEADLINE)?;
         }
-        // What is promised is that a copy of more than a second ago is recognised.
+        // The cluster guarantees to detect a copy that is more than a second old.
         ledger.go_on(turn.after_steps, DEADLINE)?;
         std::thread::sleep(Duration::from_millis(1500 + turn.hold_ms));
     }
@@ -162,14 +162,15 @@ fn forget<'a>(bed: &'a Bed, nodes: &[String], disk: Disk, turn: &Turn, ledger: &
     }
 }
 
-/// Starts a namenode that has to end by itself and say why; 1.
+/// Starts a namenode that must exit and log the reason. Returns 1, the number of refusals.
 fn refused(run: &mut Run, bed: &Bed, node: &str, reason: &str) -> Result<u64> {
     let log = bed.cluster.log_len(node);
     bed.cluster.start(node)?;
     ended(run, bed, node, log, reason)
 }
 
-/// A namenode that was started when its log was so long ends by itself and says why; 1.
+/// Waits until a namenode exits, and requires the reason in its log after offset `log`. Returns 1, the number of
+/// refusals.
 fn ended(run: &mut Run, bed: &Bed, node: &str, log: usize, reason: &str) -> Result<u64> {
     let outcome = wait(&format!("{node} refuses to start"), DEADLINE, || Ok(!bed.cluster.is_running(node)));
     let outcome = outcome.and_then(|_| {
@@ -180,8 +181,8 @@ fn ended(run: &mut Run, bed: &Bed, node: &str, log: usize, reason: &str) -> Resu
     run.verdict.hold(Invariant::OneLeader, outcome)
 }
 
-/// An operator puts a new namenode in the place of the lost one, whose number is used up from then on. How long it
-/// took, and how often the lost one was refused.
+/// Replaces the lost namenode as an operator would, which retires its ID. Returns how long that took, and how often the
+/// lost namenode was refused.
 fn replace(run: &mut Run, bed: &Bed, node: &str, lost: Fault<'_>) -> Result<(Duration, u64)> {
     let begun = Instant::now();
     let replaced = bed.cluster.run(["namenode", "replace", node]).map(drop);
@@ -190,19 +191,19 @@ fn replace(run: &mut Run, bed: &Bed, node: &str, lost: Fault<'_>) -> Result<(Dur
     run.verdict.hold(Invariant::NamenodesAgree, bed.cluster.wait_caught_up(DEADLINE))?;
     let namenodes = bed.cluster.namenodes();
     ensure!(namenodes.len() == SHAPE.namenodes && !namenodes.iter().any(|name| name == node), "{namenodes:?}");
-    // It may not come back: not with its empty disk, not by command, and not with the data that it once had.
+    // The lost namenode must not return: not with its empty disk, not by a command, and not with its former data.
     let mut refusals = refused(run, bed, node, "removed")?;
     not_again(run, bed, node)?;
     let log = bed.cluster.log_len(node);
     lost.undo()?;
     refusals += ended(run, bed, node, log, "removed")?;
-    // Whoever takes the place has everything, or it could not lead.
+    // The replacement can become the leader only if it has all data.
     let newcomer = namenodes.last().context("there are namenodes")?;
     run.verdict.hold(Invariant::OneLeader, lead(bed, newcomer))?;
     Ok((took, refusals))
 }
 
-/// A number that was used is refused, though everything else about it would do.
+/// Checks that a retired ID is refused, even if the rest of the request is valid.
 fn not_again(run: &mut Run, bed: &Bed, node: &str) -> Result<()> {
     let path = bed.cluster.dir().join(node).join("namenode.toml");
     let text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
@@ -221,7 +222,7 @@ fn not_again(run: &mut Run, bed: &Bed, node: &str) -> Result<()> {
     run.verdict.hold(Invariant::NothingAllowedInError, outcome)
 }
 
-/// Has it lead, which only a namenode can that has every committed entry.
+/// Makes the namenode the leader, which is possible only if it has every committed entry.
 fn lead(bed: &Bed, node: &str) -> Result<()> {
     if bed.cluster.leader(DEADLINE)? != node {
         bed.cluster.run(["namenode", "transfer-leader", node])?;
@@ -231,7 +232,8 @@ fn lead(bed: &Bed, node: &str) -> Result<()> {
     Ok(())
 }
 
-/// For a while no write is acknowledged, and nobody is shown a namespace, least of all one in which things are missing.
+/// Checks for a while that no write is acknowledged and that no client sees a namespace, in particular an incomplete
+/// one.
 fn nothing_is_served(run: &mut Run, bed: &Bed, ledger: &Ledger, third: &str) -> Result<()> {
     let before = ledger.acknowledged();
     let (begun, listed) = (Instant::now(), list(bed));
@@ -249,8 +251,8 @@ fn nothing_is_served(run: &mut Run, bed: &Bed, ledger: &Ledger, third: &str) -> 
         };
         run.verdict.hold(Invariant::OneLeader, refused)?;
     }
-    // No answer at all is as good. The third may have led before and not know yet that it does so no more: that is a
-    // belief, and serves nobody.
+    // No answer is acceptable too. The third namenode may be a former leader that has not noticed its loss of
+    // leadership, but it serves no client.
     if let Ok(status) = bed.cluster.status() {
         let outcome = match status["leader"].is_null() || status["leader_name"] == third {
             true => Ok(()),
@@ -258,7 +260,7 @@ fn nothing_is_served(run: &mut Run, bed: &Bed, ledger: &Ledger, third: &str) -> 
         };
         run.verdict.hold(Invariant::OneLeader, outcome)?;
     }
-    // A mount may remember what it was told, and may wait.
+    // A mount may answer from its cache, or may block.
     let invented = match listed.recv_timeout(REFUSAL.saturating_sub(begun.elapsed())) {
         Ok(Ok(names)) if !names.iter().any(|name| name == LEDGER) => {
             Err(anyhow!("a mount shows {names:?} as its root"))
@@ -274,20 +276,19 @@ fn nothing_is_served(run: &mut Run, bed: &Bed, ledger: &Ledger, third: &str) -> 
     run.verdict.hold(Invariant::OneLeader, silence)
 }
 
-/// The names in the root of the second mount, when they can be had: asked by a thread, since the call may wait for as
-/// long as nobody leads.
+/// Lists the root of the second mount. It uses a thread, because the call may block for as long as there is no leader.
 fn list(bed: &Bed) -> mpsc::Receiver<std::io::Result<Vec<String>>> {
     let (root, (told, names)) = (bed.mounts[1].clone(), mpsc::channel());
     std::thread::spawn(move || {
         let list = || fs::read_dir(&root)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect();
-        // Nobody listens any more if it took too long.
+        // The receiver is gone if the call took too long.
         let _ = told.send(list());
     });
     names
 }
 
-/// An operator who believes that this is a new cluster: the mark that it was formed is taken away, and `dfs up` forms a
-/// group. It must not, since one namenode knows better.
+/// Imitates an operator who takes this for a new cluster, removes the marker that it was formed, and runs `dfs up`.
+/// That must not form a new group, because one namenode still knows the old one.
 fn begin_anew(run: &mut Run, bed: &Bed) -> Result<()> {
     let marker = bed.cluster.dir().join("initialized");
     fs::remove_file(&marker).with_context(|| marker.display().to_string())?;
@@ -298,8 +299,8 @@ fn begin_anew(run: &mut Run, bed: &Bed) -> Result<()> {
     run.verdict.hold(Invariant::OneLeader, outcome)
 }
 
-/// The states of all namenodes have the same hash.
+/// Checks that the states of all namenodes have the same hash.
 fn alike(run: &mut Run, bed: &Bed) {
-    // A difference is in the verdict; there is nothing that would not be done because of it.
+    // The verdict records a difference, and the cell continues regardless.
     let _ = run.verdict.hold(Invariant::NamenodesAgree, bed.cluster.run(["namenode", "hash"]));
 }

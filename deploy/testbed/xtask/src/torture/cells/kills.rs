@@ -1,4 +1,4 @@
-//! M1, M2, M3, M11: processes die or stand still while a quorum and a replica live, and no application notices.
+//! M1, M2, M3 and M11: processes die or are suspended while a quorum and a replica survive. No application may notice.
 
 use std::time::{Duration, Instant};
 
@@ -9,10 +9,10 @@ use dfs_cluster::{Invariant, OnError, Registers, Renames, Stream};
 use crate::torture::plan::{Kind, Planned, Turn, plan};
 use crate::torture::run::{Bed, DEADLINE, Run, SHAPE, wait, within};
 
-/// So many kills between two looks at everything.
+/// The number of kills between two full checks.
 const KILLS_BETWEEN_CHECKS: usize = 10;
 
-/// MiB of a streamed file.
+/// The size of a streamed file, in MiB.
 const STREAM_MIB: u64 = 48;
 
 pub fn of_anybody(run: &mut Run) -> Result<()> {
@@ -29,7 +29,7 @@ pub fn of_anybody(run: &mut Run) -> Result<()> {
                 let killed = process::kill(&bed.cluster, std::slice::from_ref(&node))?;
                 std::thread::sleep(Duration::from_millis(turn.hold_ms));
                 killed.undo()?;
-                // The next one dies only when this one is back: more at once is no promise.
+                // Wait for this node before killing the next, because the guarantee covers only one failure at a time.
                 bed.cluster.wait_caught_up(DEADLINE)?;
                 wait_until_live(&bed, &node)?;
                 run.verdict.hold(Invariant::CallsEnd, work.go_on(turn.after_steps.min(60)))?;
@@ -73,7 +73,7 @@ pub fn of_leaders(run: &mut Run) -> Result<()> {
     Ok(())
 }
 
-/// A stopped leader wakes and believes that no time has passed: whatever it answers then must not be old.
+/// A suspended leader resumes without knowing that time has passed. Its answers must not be stale.
 pub fn leader_pauses(run: &mut Run) -> Result<()> {
     let bed = run.bed("pauses", &[])?;
     for (part, turn) in plan(Kind::LeaderPauses, run.seed, run.rounds, SHAPE).into_iter().enumerate() {
@@ -95,7 +95,7 @@ pub fn leader_pauses(run: &mut Run) -> Result<()> {
 }
 
 pub fn in_mid_stream(run: &mut Run) -> Result<()> {
-    // A chunk that is deleted keeps its room for as long as the reader of the round before has it open: a minute.
+    // A deleted chunk keeps its space while the previous round's reader has it open, which is for a minute.
     let bed = run.roomy_bed("streams", &[])?;
     let mut longest = Duration::ZERO;
     for (number, turn) in (1..).zip(plan(Kind::DatanodeKills, run.seed, run.rounds, SHAPE)) {
@@ -129,7 +129,7 @@ fn stream_and_kill(run: &mut Run, bed: &Bed, number: u64, turn: &Turn) -> Result
     Ok(report.stall)
 }
 
-/// Everything that runs on the mounts meanwhile.
+/// The workloads that run on the mounts during the faults.
 pub struct Work {
     ledger: dfs_cluster::Ledger,
     registers: Registers,
@@ -143,8 +143,8 @@ impl Work {
     }
 }
 
-/// Ledger, registers and renames run on two mounts while `faults` does its part; then all of it is judged. Errors are a
-/// violation, unless the workers are to go on after them.
+/// Runs the ledger, the registers and the renames on two mounts during `faults`, and then checks them all. An error is
+/// a violation, unless the workers are configured to continue after errors.
 pub fn with_everybody_at_work(
     run: &mut Run,
     bed: &Bed,
@@ -194,7 +194,7 @@ pub fn with_everybody_at_work(
     [ledger, registers, moves].iter().try_for_each(|name| bed.clear(name))
 }
 
-/// How long an application waits that writes and syncs a new file just now.
+/// How long it takes at this moment to write and sync a new file.
 fn write_gap(bed: &Bed, number: u64) -> Result<Duration> {
     let (path, begun) = (bed.mounts[0].join(format!("gap{number}")), Instant::now());
     let file = std::fs::File::create(&path)?;
@@ -203,7 +203,7 @@ fn write_gap(bed: &Bed, number: u64) -> Result<Duration> {
     Ok(begun.elapsed())
 }
 
-/// A datanode counts again when it has been heard.
+/// Waits until the leader has heard from a datanode and counts it as live again.
 pub fn wait_until_live(bed: &Bed, node: &str) -> Result<()> {
     let heard = wait(&format!("{node} is heard"), DEADLINE, || {
         let Ok(status) = bed.cluster.status() else { return Ok(false) };

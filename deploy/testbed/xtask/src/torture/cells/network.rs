@@ -1,4 +1,4 @@
-//! M12 and M13: links that are cut in every shape, and links that lose packets.
+//! M12 and M13: partitions of every shape, and links that lose packets.
 
 use std::fs::File;
 use std::io::Write;
@@ -17,13 +17,13 @@ pub fn partitions(run: &mut Run) -> Result<()> {
     every_shape(run, Kind::Partitions)
 }
 
-/// Five minutes of every shape: sessions end, and calls come to their deadlines.
+/// Holds each shape for five minutes, so that sessions expire and calls reach their deadlines.
 pub fn long_partitions(run: &mut Run) -> Result<()> {
     every_shape(run, Kind::LongPartitions)
 }
 
 fn every_shape(run: &mut Run, kind: Kind) -> Result<()> {
-    // What is overwritten for minutes leaves its room only with the last byte of its chunk.
+    // The workload overwrites data for minutes, and a chunk's space is freed only when its last byte is dead.
     let bed = run.roomy_bed("partitions", &["--netns"])?;
     let network = Network::of(&bed.cluster)?;
     let mut longest = Duration::ZERO;
@@ -69,18 +69,18 @@ fn all_serve(bed: &Bed) -> Result<()> {
     Ok(())
 }
 
-/// Links that are to be cut, by the names of those who are meant.
+/// The links to cut, by the names of their ends.
 pub struct Cut {
     links: Vec<(String, String)>,
-    /// All at once, or one after the other and back in this order.
+    /// With `None`, all links are cut at once. Otherwise they are cut one after the other, and restored in this order.
     back: Option<Vec<usize>>,
 }
 
-/// A cut that is over.
+/// A cut that has ended.
 pub struct Held {
-    /// When its first link stopped.
+    /// When the first link was cut.
     pub begins: Instant,
-    /// When the first of them worked again.
+    /// When the first link was restored.
     pub heals: Instant,
 }
 
@@ -93,7 +93,7 @@ impl Cut {
         Ok(Cut { links: links(bed, network, shape)?, back })
     }
 
-    /// Cuts, waits, heals.
+    /// Cuts the links, waits, and restores them.
     pub fn hold(&self, network: &Network, time: Duration) -> Result<Held> {
         let begins = Instant::now();
         let Some(back) = &self.back else {
@@ -142,7 +142,7 @@ fn links(bed: &Bed, network: &Network, shape: &Partition) -> Result<Vec<(String,
     })
 }
 
-/// MiB that are streamed with and without losses.
+/// The MiB that are streamed with and without packet loss.
 const STREAM_MIB: u64 = 48;
 
 pub fn losses(run: &mut Run) -> Result<()> {
@@ -169,7 +169,7 @@ pub fn losses(run: &mut Run) -> Result<()> {
     Ok(())
 }
 
-/// MiB a second.
+/// Returns the rate in MiB per second.
 fn streamed(run: &mut Run, bed: &Bed, name: &str) -> Result<f64> {
     let stream = Stream::start(&bed.mounts[0].join(name), STREAM_MIB, run.seed)?;
     run.verdict.hold(Invariant::CallsEnd, stream.go_on(STREAM_MIB, 5 * DEADLINE))?;

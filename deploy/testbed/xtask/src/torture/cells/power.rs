@@ -1,4 +1,4 @@
-//! M4, M4C and M5: the power goes, and with it everything that was not synced.
+//! M4, M4C and M5: power cuts, which lose everything that was not synced.
 
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ pub fn of_all(run: &mut Run) -> Result<()> {
     cuts(run, Kind::PowerCutsOfAll)
 }
 
-/// And of the machines that the clients run on: what they have written and not synced is nowhere then.
+/// Also cuts the power of the clients' machines, so that their unsynced writes exist nowhere.
 pub fn of_everybody(run: &mut Run) -> Result<()> {
     cuts(run, Kind::PowerCutsOfEverybody)
 }
@@ -64,8 +64,8 @@ fn one_cut(run: &mut Run, bed: &Bed, number: u64, turn: &Turn, unsynced: &mut Un
     let Planned::PowerCut { nodes, mounts } = &turn.fault else { unreachable!("plans of power cuts") };
     let name = format!("round{number}");
     let ledger = bed.ledger(&name, run.seed.wrapping_add(number), OnError::GoOn)?;
-    // As long as its machine lives, a client sees to it that nothing it has closed is lost. By a mount of its own: a
-    // sync of the ledger's would take along what shares a chunk with it.
+    // While its machine runs, a client ensures that no closed file is lost. This writer uses its own mount, because the
+    // ledger's syncs would also store any data that shares their chunk.
     let loose = match mounts {
         true => {
             let folder = bed.mounts[1].join(format!("{name}-unsynced"));
@@ -74,13 +74,13 @@ fn one_cut(run: &mut Run, bed: &Bed, number: u64, turn: &Turn, unsynced: &mut Un
         false => None,
     };
     bed.work(&ledger, turn)?;
-    // Killed first, which nobody notices at once: a process that is killed says nothing, and its connections end by
-    // their timeouts only. The other way round a client would see the datanodes fail, one a moment before the other.
+    // Kill the mounts first. No node notices that at once, because a killed process sends nothing and its connections
+    // only time out. In the other order, a client would see the datanodes fail one after the other.
     let names = ["m1".to_owned(), "m2".to_owned()];
     let killed = if *mounts { Some(process::kill(&bed.cluster, &names)?) } else { None };
     let cut = power::cut(&bed.cluster, nodes)?;
     if let Some(killed) = killed {
-        // With their machine dead, nothing is written any more: what was told so far counts.
+        // The writers' machine is dead, so only the steps that have been acknowledged so far count.
         let report = ledger.abandon()?;
         let loose = loose.map(Unsynced::abandon).transpose()?;
         let restarted = Instant::now();
@@ -102,7 +102,7 @@ fn one_cut(run: &mut Run, bed: &Bed, number: u64, turn: &Turn, unsynced: &mut Un
     }
     let restarted = Instant::now();
     cut.undo()?;
-    // The writers go on where they were, some of them with an operation that was cut off.
+    // The writers continue where they were, some of them with an interrupted operation.
     run.verdict.hold(Invariant::CallsEnd, ledger.go_on(1, DEADLINE))?;
     let serving = restarted.elapsed();
     run.verdict.hold(Invariant::CallsEnd, ledger.go_on(turn.after_steps / 4, DEADLINE))?;

@@ -1,4 +1,4 @@
-//! M15: disks that are full, and have room again later.
+//! M15: disks that fill up, and later have free space again.
 
 use std::time::Duration;
 
@@ -28,8 +28,8 @@ fn one_full(run: &mut Run, bed: &Bed, number: u64, turn: &Turn) -> Result<()> {
     bed.work(&ledger, turn)?;
     let nodes = targets.iter().map(|target| bed.node(target)).collect::<Result<Vec<String>>>()?;
     let full = nodes.iter().map(|node| disk::fill(&bed.cluster, node)).collect::<Result<Vec<Fault>>>()?;
-    // Namenodes have room for tens of megabytes of log set aside. A snapshot needs new room at once; that it fails is
-    // no surprise.
+    // Namenodes reserve tens of megabytes for their log. A Raft snapshot needs new space at once, so it is allowed to
+    // fail.
     let snapshot = bed.cluster.output(["namenode", "purge-log"])?;
     std::thread::sleep(Duration::from_millis(5 * turn.hold_ms));
     full.into_iter().try_for_each(Fault::undo)?;

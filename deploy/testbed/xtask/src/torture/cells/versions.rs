@@ -1,9 +1,8 @@
-//! M19: data that earlier states of the program have written, and nodes that change their version one by one while
-//! everybody works.
+//! M19: data that earlier versions wrote, and nodes that change their version one by one under load.
 //!
-//! With `--other-program` a cluster begins with that one, goes over to the program under test node by node, runs for a
-//! while with mounts of both, and goes back. Without it there is one version only: then this shows that the old data is
-//! opened, and that each node can be stopped in order and started again on it.
+//! With `--other-program`, a cluster starts with that program, switches node by node to the program under test, runs
+//! for a while with mounts of both versions, and switches back. Without it there is only one version. The cell then
+//! shows that the old data opens, and that each node can stop cleanly and restart on it.
 
 use std::path::Path;
 use std::time::Instant;
@@ -24,7 +23,7 @@ pub fn mixed(run: &mut Run) -> Result<()> {
     let new = run.program.clone();
     let old = run.other_program.clone().unwrap_or_else(|| new.clone());
     let (mut changes, mut names) = (0, 0);
-    // Each is taken in turn, and each round begins with what it was when it was packed.
+    // The rounds take the fixtures in turn, and each starts from the fixture's packed state.
     let turns = plan(Kind::Versions, run.seed, run.rounds, SHAPE);
     for ((number, turn), fixture) in (0..).zip(turns).zip(fixtures.iter().cycle()) {
         if !run.goes_on() {
@@ -47,7 +46,8 @@ pub fn mixed(run: &mut Run) -> Result<()> {
                 }
                 Ok(())
             })?;
-            // Nobody works now: a mount takes everything that is open on it along. One of them keeps its version.
+            // No workload runs now, because stopping a mount ends everything that is open on it. The other mount keeps
+            // its version.
             change(&bed, "m2", program)?;
             alike(run, &bed)?;
             holds(run, &bed, &expected)?;
@@ -67,18 +67,18 @@ pub fn mixed(run: &mut Run) -> Result<()> {
     Ok(())
 }
 
-/// Stops a node or mount in order, as an administrator does, and has it go on with this program.
+/// Stops a node or mount cleanly, as an administrator would, and restarts it with this program.
 fn change(bed: &Bed, name: &str, program: &Path) -> Result<()> {
     bed.cluster.stop(name)?;
     bed.cluster.start_all_with(program)?;
     let runs = bed.cluster.program_of(name)?;
     ensure!(runs == program, "{name} runs {}", runs.display());
-    // The next one goes only when this one is back.
+    // Wait for this node before stopping the next.
     bed.cluster.wait_caught_up(DEADLINE)?;
     wait_until_live(bed, name)
 }
 
-/// What the fixture's list says is there, on both mounts.
+/// Checks on both mounts that everything in the fixture's manifest exists.
 fn holds(run: &mut Run, bed: &Bed, expected: &Manifest) -> Result<()> {
     for mount in &bed.mounts {
         let found = Manifest::of(mount).context("read everything")?;
@@ -88,7 +88,7 @@ fn holds(run: &mut Run, bed: &Bed, expected: &Manifest) -> Result<()> {
     Ok(())
 }
 
-/// The states of all namenodes have the same hash.
+/// Checks that the states of all namenodes have the same hash.
 fn alike(run: &mut Run, bed: &Bed) -> Result<()> {
     run.verdict.hold(Invariant::NamenodesAgree, bed.cluster.run(["namenode", "hash"])).map(drop)
 }

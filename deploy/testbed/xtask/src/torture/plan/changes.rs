@@ -1,4 +1,4 @@
-//! Changes: what operators do to a cluster that serves.
+//! Plans administrative changes to a running cluster.
 
 use std::fmt;
 
@@ -7,24 +7,24 @@ use dfs_cluster::Dice;
 use super::partitions::{self, Partition};
 use super::{Planned, Shape, Target, any_namenode};
 
-/// A change of what nodes there are and what they are for.
+/// A change to the cluster's nodes or to their roles.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Change {
-    /// A datanode is emptied, and stays out of service until all has been checked.
+    /// A datanode is decommissioned, and stays out of service until the checks have finished.
     Decommission(String),
-    /// A datanode is to be emptied, and is put back into service meanwhile.
+    /// A datanode's decommission is started and then cancelled.
     DecommissionCancelled(String),
-    /// A datanode may be away, and is.
+    /// A datanode is put in maintenance, and then goes down.
     Maintenance(String),
-    /// A fourth namenode is added, then this one removed.
+    /// A fourth namenode is added, and then this one is removed.
     OneMoreOneLess(Target),
-    /// So many times another namenode is asked to lead.
+    /// The leadership is transferred this many times.
     HandOver(u64),
 }
 
 impl Change {
-    /// Orders of which each has a cut of its own. What is taken back is so under the cut under which it was ordered; of
-    /// the hand-overs the first one is undisturbed.
+    /// The number of commands that each get their own cut. A cancellation shares the cut of the command that it
+    /// cancels, and the first leadership transfer has no cut.
     fn cuts(&self) -> u64 {
         match self {
             Change::Decommission(_) | Change::DecommissionCancelled(_) => 1,
@@ -34,27 +34,26 @@ impl Change {
     }
 }
 
-/// Links that stop about when an order is given.
+/// Links that are cut at about the time of a command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PlannedCut {
     pub shape: Partition,
-    /// From the order to the cut; below 0 the cut comes first.
+    /// The time from the command to the cut. If it is negative, the cut comes first.
     pub begins_ms: i64,
     pub hold_ms: u64,
 }
 
-/// Each change in its turn.
+/// Cycles through the changes.
 pub fn under_kills(turn: u64, shape: Shape, dice: &mut Dice) -> Planned {
     let change = any(turn, shape, dice);
     let kills = (0..dice.between(1, 3)).map(|_| shape.any_target(dice)).collect();
     Planned::Change { change, kills }
 }
 
-/// Every datanode is the empty one in its turn. The first that dies is the leader, the empty one, one of those that are
-/// full, or anybody.
+/// Empties each datanode in turn. The first victim is the leader, the empty datanode, a full datanode, or any node.
 pub fn rebalanced_under_kills(turn: u64, shape: Shape, dice: &mut Dice) -> Planned {
     let mut datanodes = shape.datanodes();
-    // In four turns all of them, in each of which another kind dies first.
+    // Every four turns cover all datanodes, each with another kind of first victim.
     let emptied = datanodes.remove(((turn + turn / 4) % datanodes.len() as u64) as usize);
     let first = match turn % 4 {
         0 => Target::Leader,
@@ -66,18 +65,18 @@ pub fn rebalanced_under_kills(turn: u64, shape: Shape, dice: &mut Dice) -> Plann
     Planned::Rebalance { kills: std::iter::once(first).chain(others).collect(), emptied }
 }
 
-/// Each change in its turn, and in 35 turns each under every shape.
+/// Cycles through the changes. In 35 turns, each change meets every shape of partition.
 pub fn under_partitions(turn: u64, shape: Shape, dice: &mut Dice) -> Planned {
     let change = any(turn, shape, dice);
     let cuts = (0..change.cuts()).map(|nth| {
-        // The shapes of further cuts follow in another order, so that they do not always come in the same company.
+        // Further cuts take the shapes in another order, so that the combinations vary.
         let partition = partitions::that_leaves_a_majority(turn + nth * dice.between(1, 6), shape, dice);
         PlannedCut {
             shape: on_whom_it_hurts(&change, nth, partition, dice),
-            // An undisturbed order takes a tenth of a second or two, and the cut of all links more: whatever is to be
-            // met has to be early.
+            // A command without faults takes 0.1 to 0.2 s, and cutting all links takes longer. The cut must therefore
+            // start early to affect the command.
             begins_ms: if dice.one_in(3) { dice.between(0, 150) as i64 } else { -(dice.between(500, 1500) as i64) },
-            // As cuts of M12: shorter than a lease.
+            // As in M12, the cut is shorter than a lease.
             hold_ms: dice.between(2000, 10_000),
         }
     });
@@ -85,7 +84,7 @@ pub fn under_partitions(turn: u64, shape: Shape, dice: &mut Dice) -> Planned {
     Planned::PartitionedChange { change, cuts }
 }
 
-/// Every second time that somebody is alone it is who changes.
+/// In half of the partitions that isolate a node, isolates the node that the change affects.
 fn on_whom_it_hurts(change: &Change, nth: u64, partition: Partition, dice: &mut Dice) -> Partition {
     let changes = match (change, &partition) {
         (Change::OneMoreOneLess(_), Partition::Alone(Target::Follower(_))) if nth == 0 => Target::Newcomer,
@@ -194,7 +193,7 @@ mod tests {
                 _ => None,
             };
             for target in cuts.iter().filter_map(alone) {
-                // Nobody else joins, and nobody is about to once it has joined.
+                // Only this change has a joining namenode, and only until it has joined.
                 assert!(target != Target::Newcomer || matches!(change, Change::OneMoreOneLess(_)));
                 let changes = match &change {
                     Change::Decommission(node) | Change::DecommissionCancelled(node) | Change::Maintenance(node) => {

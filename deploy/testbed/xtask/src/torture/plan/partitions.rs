@@ -1,4 +1,4 @@
-//! Partitions: which links do not work.
+//! Plans network partitions.
 
 use std::fmt;
 
@@ -6,27 +6,27 @@ use dfs_cluster::Dice;
 
 use super::{Shape, Target};
 
-/// Which links do not work.
+/// The links that are cut.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Partition {
-    /// It reaches nobody, and nobody reaches it.
+    /// The target is isolated in both directions.
     Alone(Target),
-    /// It hears nobody, and is heard.
+    /// The target can send, but receives nothing.
     Deaf(Target),
-    /// It hears everybody, and nobody hears it.
+    /// The target can receive, but its packets are dropped.
     Mute(Target),
-    /// These two do not reach each other; all others reach both.
+    /// These two cannot reach each other. All others reach both.
     Apart(Target, Target),
-    /// These two reach each other and nobody else, and nobody else reaches them: a client that has only the old leader
-    /// to ask, while the others have a new one.
+    /// These two reach each other, and are isolated from all others. For example, a client reaches only the old leader,
+    /// while the other nodes have a new one.
     Two(Target, Target),
-    /// Single directions of links stop one after the other, and work again in another order.
+    /// Links are cut one direction at a time, and restored in another order.
     OneByOne(Vec<(String, String)>, Vec<usize>),
 }
 
 impl Partition {
-    /// Whether somebody is cut off who needs the leader, or there may be no majority: calls that last longer than their
-    /// deadline end with an error then.
+    /// Whether the partition cuts a client off from the leader, or may leave no majority. Calls can then fail at their
+    /// deadline.
     pub fn may_end_service(&self) -> bool {
         let is_client = |target: &Target| matches!(target, Target::Node(name) if name.starts_with('m'));
         match self {
@@ -38,7 +38,7 @@ impl Partition {
     }
 }
 
-/// One shape after the other.
+/// Cycles through all shapes.
 pub fn of_any_shape(turn: u64, shape: Shape, dice: &mut Dice) -> Partition {
     let follower = |dice: &mut Dice| Target::Follower(dice.between(0, shape.namenodes as u64 - 2) as usize);
     let datanode = |dice: &mut Dice| Target::Node(dice.pick(&shape.datanodes()).clone());
@@ -55,7 +55,7 @@ pub fn of_any_shape(turn: u64, shape: Shape, dice: &mut Dice) -> Partition {
     }
 }
 
-/// One shape after the other, of those that leave a majority of the namenodes, and enough datanodes to write to.
+/// Cycles through the shapes that leave a majority of the namenodes, and enough datanodes for writes.
 pub fn that_leaves_a_majority(turn: u64, shape: Shape, dice: &mut Dice) -> Partition {
     let follower = |dice: &mut Dice| Target::Follower(dice.between(0, shape.namenodes as u64 - 2) as usize);
     let datanode = |dice: &mut Dice| Target::Node(dice.pick(&shape.datanodes()).clone());
@@ -66,12 +66,12 @@ pub fn that_leaves_a_majority(turn: u64, shape: Shape, dice: &mut Dice) -> Parti
         3 => Partition::Apart(Target::Leader, datanode(dice)),
         4 => Partition::Deaf(Target::Leader),
         5 => Partition::Mute(follower(dice)),
-        // Not always the majority, and not for long.
+        // This shape sometimes breaks the majority, but only briefly.
         _ => one_by_one(shape, dice),
     }
 }
 
-/// A third of the links between nodes: those of the clients stay, or nothing would be asked of the cluster.
+/// Cuts a third of the links between nodes. The clients' links stay up, so that the cluster still gets requests.
 fn one_by_one(shape: Shape, dice: &mut Dice) -> Partition {
     let nodes = shape.nodes();
     let pairs = nodes.iter().flat_map(|from| nodes.iter().map(move |to| (from.clone(), to.clone())));

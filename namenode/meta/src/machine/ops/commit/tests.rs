@@ -63,7 +63,7 @@ fn a_sealed_chunk_goes_with_its_last_living_byte() {
     assert_eq!(chunk_row(&rig, old), None);
     assert!(rig.events.contains(&Event::ChunkDeleted { chunk: old, epoch: row.epoch, replicas: row.replicas }));
     assert_eq!(rows::node_chunks(&rig.state, NODES[0], 9).unwrap(), [new]);
-    // The open one stays, even with nothing alive in it, until it is sealed.
+    // The open chunk stays until it is sealed, even without live bytes.
     rig.set_attr(file, SetAttr { size_bytes: Some(0), ..SetAttr::default() }).unwrap();
     assert_eq!(chunk_row(&rig, new).unwrap().live_bytes, 0);
     commit(&mut rig, vec![chunk_commit(new, 100, &NODES[..3], true)], vec![]).unwrap();
@@ -81,7 +81,7 @@ fn sealing_names_the_survivors_and_asks_for_repair() {
     assert_eq!((row.epoch, row.replicas.as_slice(), row.target), (Epoch::FIRST.next(), &NODES[1..3], 3));
     assert_eq!(rows::attention(&rig.state, 9).unwrap(), [chunk]);
     assert!(rows::node_chunks(&rig.state, NODES[0], 9).unwrap().is_empty());
-    // Deleting the one left out reaches only the epoch it was written under.
+    // The seal reports the replica that it has left out.
     assert!(rig.events.contains(&Event::LeftOut { chunk, node: NODES[0] }));
     let sealed = Event::Sealed { chunk, epoch: row.epoch, len: 50, replicas: row.replicas };
     assert!(rig.events.contains(&sealed));

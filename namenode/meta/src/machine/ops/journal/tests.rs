@@ -72,7 +72,7 @@ fn a_file_with_a_journal_is_its_sessions_alone_until_it_is_shared() {
     rig.chmod(inode, 0o644).unwrap();
 }
 
-/// Its client is told and makes another one: an old copy that arrives late must not be done as well.
+/// The client gets the refusal and sends a new commit, so a late duplicate of the old one must not succeed too.
 #[test]
 fn a_commit_that_was_refused_for_a_journal_stays_refused() {
     let mut rig = Rig::new();
@@ -139,7 +139,7 @@ fn what_a_session_has_left_in_a_journal_comes_into_the_file_and_then_others_see_
 fn a_journal_without_notes_leaves_the_file_as_it_is() {
     let mut rig = Rig::new();
     let (inode, chunk) = with_journal(&mut rig);
-    // Another one's chunk is sealed by its writer before he is gone.
+    // The writer of another journal seals its chunk before its session ends.
     let file = rig.write_new(InodeId::ROOT, "b", 500);
     let sealed = rig.allocate(1)[0];
     begin(&mut rig, file, sealed).unwrap();

@@ -153,10 +153,10 @@ fn a_delegation_takes_the_sessions_own_locks_over_and_keeps_other_sessions_out_u
     let touched = Touched::by_query(&test);
     assert_eq!(private::in_the_way(&rig.state, b, &touched).unwrap(), [(file, a)]);
     assert_eq!(private::in_the_way(&rig.state, a, &touched).unwrap(), []);
-    // What others do with the file has nothing to do with its locks.
+    // The lock delegation does not block other uses of the file.
     assert_eq!(private::in_the_way(&rig.state, b, &Touched::by_query(&Query::GetAttr { inode: file })).unwrap(), []);
 
-    // Given back: first what programs have by now, and then the rest.
+    // To return the delegation, the session first records its programs' locks, and then releases the delegation itself.
     assert_eq!(lock_as(&mut rig, a, file, claim(2, 5, 5, LockMode::Exclusive)), None);
     unlock(&mut rig, file, LockClaim::DELEGATION);
     assert_eq!(lock_as(&mut rig, b, file, mine), Some(ErrorKind::WouldBlock));

@@ -101,7 +101,7 @@ fn the_bytes_of_a_removed_file_stay_as_long_as_a_snapshot_has_them_and_can_be_ha
 #[test]
 fn nothing_is_kept_of_what_was_removed_before() {
     let mut rig = Rig::new();
-    // So much that it is taken apart later.
+    // Enough extents that the file is reclaimed in the background.
     let file = rig.write_scattered(ROOT, "f", 100);
     rig.unlink(ROOT, "f", None).unwrap();
     take(&mut rig, "s");
@@ -125,7 +125,7 @@ fn a_file_with_a_journal_is_in_the_way() {
     take(&mut rig, "s");
 }
 
-/// All other commands wait while one is applied: what a snapshot does not have may be long to pass over.
+/// All other commands wait while one is applied, and skipping the rows that a snapshot does not have can take long.
 #[test]
 fn to_clone_from_a_snapshot_no_more_than_some_rows_are_looked_at() {
     let mut rig = Rig::new();

@@ -17,7 +17,7 @@ use crate::state::view::Fault;
 pub(crate) enum Keeping {
     /// The caller skips the trash.
     Never,
-    /// The session has the file open and treats it as nameless, so the trash cannot take it.
+    /// The session has the file open and treats it as unlinked, so the trash cannot take it.
     Held,
     IfOld,
     /// The removal is part of a tree's, or follows a listing.

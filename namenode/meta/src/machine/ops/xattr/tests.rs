@@ -92,7 +92,7 @@ fn user_attributes_obey_the_permission_bits() {
     rig.become_user(5, 5);
     assert_eq!(kind_of(rig.xattr(file, "user.a")), Some(ErrorKind::AccessDenied));
     assert!(rig.set_xattr(file, "user.a", b"2").is_ok());
-    // Names are no secret.
+    // Listing the names needs no permission.
     assert_eq!(rig.xattr_names(file), ["user.a"]);
 }
 
@@ -146,7 +146,7 @@ fn an_inode_has_room_for_so_much_and_no_more() {
         rig.set_xattr(file, &format!("user.{number}"), &value).unwrap();
     }
     assert_eq!(kind_of(rig.set_xattr(file, "user.more", &value)), Some(ErrorKind::NoSpace));
-    // What is replaced makes room for what replaces it.
+    // The replaced value does not count against the limit.
     rig.set_xattr(file, "user.0", &value).unwrap();
     rig.remove_xattr(file, "user.0").unwrap();
     rig.set_xattr(file, "user.more", &value).unwrap();
@@ -207,7 +207,7 @@ fn an_access_acl_and_the_mode_follow_each_other() {
     assert_eq!((set.mode, set.xattrs), (0o761, XattrKinds::ACCESS_ACL));
     rig.chmod(file, 0o640).unwrap();
     assert_eq!(rig.xattr(file, ACCESS).unwrap(), acl("u::rw,u:5:rw,g::r,m::r,o::"));
-    // A list that says no more than a mode is one.
+    // An ACL that a mode can express is stored only as the mode.
     let minimal = rig.set_xattr(file, ACCESS, &acl("u::rwx,g::rx,o::")).unwrap();
     assert_eq!((minimal.mode, minimal.xattrs), (0o750, XattrKinds::NONE));
     assert_eq!(kind_of(rig.xattr(file, ACCESS)), Some(ErrorKind::NoAttribute));
@@ -215,7 +215,7 @@ fn an_access_acl_and_the_mode_follow_each_other() {
     rig.set_xattr(file, ACCESS, &acl("u::rwx,u:5:rw,g::r,m::rw,o::x")).unwrap();
     let removed = rig.remove_xattr(file, ACCESS).unwrap();
     assert_eq!((removed.mode, removed.xattrs), (0o761, XattrKinds::NONE));
-    // As in Linux: there was none, and there is none.
+    // As in Linux, removing an absent ACL succeeds.
     assert!(rig.remove_xattr(file, ACCESS).is_ok());
 }
 
@@ -265,12 +265,12 @@ fn an_acl_decides_at_every_door() {
     rig.rmdir(dir, "sub").unwrap();
     let cut = SetAttr { size_bytes: Some(0), ..SetAttr::default() };
     assert_eq!(kind_of(rig.set_attr(file, cut.clone())), Some(ErrorKind::AccessDenied));
-    // Of the group that is named, by a supplementary group.
+    // A member of the named group through a supplementary group.
     rig.caller = Caller { uid: 6, gid: 6, groups: vec![1, 70] };
     assert!(may(&rig, file, 6));
     rig.set_attr(file, cut).unwrap();
     assert_eq!(kind_of(rig.lookup(dir, "f")), Some(ErrorKind::AccessDenied));
-    // The mask, which chmod sets, takes it away from all of them at once.
+    // The mask, which `chmod` sets, removes the right from all of them at once.
     rig.become_root();
     rig.chmod(file, 0o600).unwrap();
     rig.caller = Caller { uid: 6, gid: 6, groups: vec![1, 70] };
@@ -297,7 +297,7 @@ fn what_is_made_in_a_directory_with_a_default_acl_gets_it_instead_of_the_umask()
     let link = make(&mut rig, dir, "l", NewNode::Symlink(b"f".to_vec()), 0o777, 0o077);
     assert_eq!((link.mode, link.xattrs), (0o777, XattrKinds::NONE));
 
-    // Without a default ACL the umask holds; a minimal one leaves nothing but the mode behind.
+    // Without a default ACL the umask applies. A minimal default ACL affects only the mode.
     assert_eq!(make(&mut rig, ROOT, "g", NewNode::File, 0o666, 0o027).mode, 0o640);
     rig.set_xattr(dir, DEFAULT, &acl("u::rwx,g::rx,o::r")).unwrap();
     let plain = make(&mut rig, dir, "g", NewNode::File, 0o666, 0o077);

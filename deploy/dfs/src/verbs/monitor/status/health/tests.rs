@@ -196,10 +196,10 @@ fn a_datanode_killed_just_now_is_waited_for_until_it_is_dead_and_its_chunks_were
         let settled = settling.observe(&status, at(ms));
         left_to_do(&status, &names(), settled).join("; ")
     };
-    // Killed 400 ms before the first look; the others send a heartbeat every 300 ms.
+    // The datanode was killed 400 ms before the first check. The others send a heartbeat every 300 ms.
     assert!(look(1_000, Liveness::Live, 1_400, 500).contains("a heartbeat from dn2"));
     assert!(look(3_000, Liveness::Suspect, 3_400, 500).contains("a heartbeat from dn2"));
-    // Dead, but the last look at the chunks still found its replicas alive.
+    // The datanode is dead, but the last chunk count still treated its replicas as live.
     assert!(look(10_000, Liveness::Dead, 10_400, 500).contains("the next check"));
     assert_eq!(look(11_000, Liveness::Dead, 11_400, 500), "");
 }

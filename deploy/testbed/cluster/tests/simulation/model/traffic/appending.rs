@@ -32,7 +32,8 @@ struct Log {
     next_record: AtomicU64,
     /// Every client that opens the log from now on must find these records.
     promised: Mutex<Vec<u64>>,
-    /// No more faults come, so no call may fail, and even unsynced records must be seen after their file is closed.
+    /// The faults have ended, so no call may fail, and even unsynced records must be visible after their file is
+    /// closed.
     is_calm: AtomicBool,
     /// Appends that returned without a request.
     buffered: AtomicU64,

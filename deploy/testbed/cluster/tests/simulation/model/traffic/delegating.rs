@@ -26,7 +26,7 @@ struct Counter {
     directory: InodeId,
     /// No client may see a lower count from now on.
     floor: AtomicU64,
-    /// No more faults come, so the writer loses nothing and even unsynced renames must be seen.
+    /// The faults have ended, so the writer loses nothing, and even unsynced renames must be visible.
     is_calm: AtomicBool,
     /// Renames that the writer decided without the leader.
     local: AtomicU64,
@@ -121,7 +121,7 @@ impl Counter {
         }
         sleep(Duration::from_millis(300)).await;
         dfs.sync_names().await?;
-        // Another task of this client may have been told that the renames were lost.
+        // Another task of this client may have received the error for the lost renames.
         let synced = self.read(dfs).await?;
         self.floor.fetch_max(synced, Ordering::Relaxed);
         Ok(())

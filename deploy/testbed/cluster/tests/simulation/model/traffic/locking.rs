@@ -1,4 +1,5 @@
-//! Locks: many in a row by one client, so that it is left to it to give them, and then by another.
+//! One client takes a lock many times in a row, so that it gets the delegation for it, and then another client does the
+//! same.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use tokio::time::sleep;
 const OWNER: LockOwner = LockOwner { space: LockSpace::Range, number: 1 };
 const CLAIM: LockClaim = LockClaim { owner: OWNER, range: LockRange::ALL, mode: LockMode::Exclusive, process: 0 };
 
-/// A client certainly had the lock from one moment to the other.
+/// An interval in which a client certainly held the lock.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Held {
     from: Nanos,
@@ -20,7 +21,7 @@ pub struct Held {
     client: usize,
 }
 
-/// Takes the lock of a file and gives it back, several times. Gives up when somebody else has it.
+/// Takes and releases the lock of a file several times. It gives up if another client holds the lock.
 pub async fn lock_often(
     dfs: &Dfs,
     client: usize,

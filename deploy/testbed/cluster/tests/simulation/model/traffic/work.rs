@@ -1,4 +1,4 @@
-//! What the clients do while the faults come: registers, and files that are synced.
+//! The clients' workload during faults: registers and synced files.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -24,16 +24,16 @@ use crate::model::state::content;
 const ROOT: Caller = Caller::ROOT;
 const FOLDER: InodeId = InodeId::ROOT;
 
-/// Few, so that operations on one of them meet.
+/// The number is small, so that operations on one register overlap.
 const NAMES: usize = 2;
-/// The length of the text of a value.
+/// The number of digits in a value.
 const DIGITS: usize = 20;
 
-/// The file that everybody locks.
+/// The file that all clients lock.
 const LOCKED: &str = "locked";
 
-/// Of each client. The first one writes its register, so that there is one write of it at a time. The last three have one
-/// thing to do each: they take a lock, sync another register again and again, and read names.
+/// The tasks of each client. Only the first writes the client's register, so that it has one write at a time. The last
+/// three have one job each: taking a lock, syncing another register repeatedly, and reading names.
 const TASKS: usize = 5;
 /// The longest pause of each task between two operations. Commits take most of the processor time, so the tasks that
 /// work in bursts pause longest.
@@ -44,7 +44,7 @@ const STUCK: Duration = Duration::from_secs(240);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Register {
-    /// A symbolic link that is replaced by a rename: everybody writes, everybody reads.
+    /// A symbolic link that a rename replaces. All clients write and read it.
     Name(usize),
     /// The content of a file: one client writes, syncs and closes, the others open and read.
     Bytes(usize),
@@ -62,10 +62,10 @@ impl Register {
     }
 }
 
-/// A file whose bytes were acknowledged as synced; they follow from its number.
+/// A file whose sync was acknowledged. Its number determines its bytes.
 #[derive(Clone)]
 pub struct Synced {
-    /// In the root, or in a folder of its own.
+    /// The file is in the root or in its own folder.
     path: String,
     number: u64,
     len: usize,
@@ -77,25 +77,25 @@ impl Synced {
     }
 }
 
-/// What everybody's tasks share.
+/// The state that all clients' tasks share.
 struct Shared {
     epoch: Instant,
     clients: usize,
-    /// The next value, or number of a file, that nobody has taken yet.
+    /// The next unused value or file number.
     next: AtomicU64,
-    /// From when on nothing may fail that begins.
+    /// No operation that starts after this time may fail.
     calm: Mutex<Option<Instant>>,
     stop: CancellationToken,
     found: Mutex<Report>,
 }
 
-/// All that the clients did and saw.
+/// The operations of all clients.
 #[derive(Default)]
 pub struct Report {
     operations: Vec<(Register, Operation)>,
     pub synced: Vec<Synced>,
     locked: Vec<Held>,
-    /// Calls that failed when they might.
+    /// Calls that failed while failures were allowed.
     pub errors: Vec<String>,
     broken: Vec<(Invariant, String)>,
     compared: u64,
@@ -114,7 +114,7 @@ struct Worker {
     client: usize,
     task: usize,
     dice: Dice,
-    /// The client's `Register::Open`, while nothing has failed with it.
+    /// The client's open `Register::Open`, until an operation on it fails.
     open: Option<File>,
 }
 
@@ -148,7 +148,7 @@ impl Work {
         Ok(Work { shared, tasks })
     }
 
-    /// Whatever begins from here on has to succeed.
+    /// Requires every operation that starts from now on to succeed.
     pub fn expect_no_error(&self) {
         *self.shared.calm.lock() = Some(Instant::now());
     }
@@ -173,7 +173,7 @@ impl Report {
         }
     }
 
-    /// Every file that was synced, as this client reads it now.
+    /// Reads every synced file through this client, and checks its contents.
     pub async fn check_files(&self, dfs: &Dfs, verdict: &mut Verdict) {
         for file in &self.synced {
             match read_file(dfs, &file.path, file.len + 1).await {
@@ -241,8 +241,8 @@ impl Worker {
         let first = self.task == 0;
         let what = self.dice.between(0, 9);
         match what {
-            // Who writes, or reads bytes, soon waits for a leader or a datanode that cannot do it. Names must not be
-            // old even so.
+            // Tasks that write, or read bytes, soon block on an unavailable leader or datanode. This task checks that
+            // names are not stale even then.
             _ if self.task == TASKS - 1 => {
                 let register = self.any_name();
                 self.read_register(register).await
@@ -251,7 +251,7 @@ impl Worker {
                 for _ in 0..self.dice.between(1, 24) {
                     self.write_register(Register::Open(self.client)).await?;
                 }
-                // Others have to come upon it with and without a journal.
+                // Vary the pause, so that readers find the file both with and without a journal.
                 sleep(Duration::from_millis(self.dice.between(0, 6000))).await;
                 Ok(())
             }
@@ -261,7 +261,7 @@ impl Worker {
             2 if first => self.write_register(Register::Bytes(self.client)).await,
             2..=4 => {
                 let client = self.dice.between(0, self.shared.clients as u64 - 1) as usize;
-                // On the client that writes it a write shows before it is acknowledged, which is promised as well.
+                // The writing client is guaranteed to see its write before the write is acknowledged.
                 if client == self.client {
                     return Ok(());
                 }
@@ -292,7 +292,7 @@ impl Worker {
 
     async fn write_register(&mut self, register: Register) -> Result<(), (String, Error)> {
         let (value, begin) = (self.shared.next.fetch_add(1, Ordering::Relaxed), self.now());
-        // Noted before it begins: whoever gives it up half way leaves one that may have happened.
+        // Record the write before it starts, because a write that is cancelled halfway may still take effect.
         let written = Written { shared: self.shared.clone(), register, value, begin, done: AtomicBool::new(false) };
         let outcome = match register {
             Register::Name(_) => self.replace_link(&register.name(), value).await,
@@ -312,7 +312,7 @@ impl Worker {
         let written = write_value(&file, value).await;
         match &written {
             Ok(()) => self.open = Some(file),
-            // What was lost is told until a sync has failed with it.
+            // The client keeps reporting a loss until a sync has returned the error.
             Err(_) => drop(file.sync().await),
         }
         written
@@ -341,7 +341,7 @@ impl Worker {
         Ok(())
     }
 
-    /// `None` if the link was replaced between the look-up and the read, which says nothing.
+    /// `None` if the link was replaced between the lookup and the read, which reveals no value.
     async fn read_link(&self, register: &str) -> Result<Option<u64>, Error> {
         let attr = self.dfs.lookup(&ROOT, FOLDER, &name(register)).await?;
         match self.dfs.readlink(&ROOT, attr.inode).await {
@@ -353,14 +353,13 @@ impl Worker {
 
     async fn write_file(&mut self) -> Result<(), (String, Error)> {
         let number = self.shared.next.fetch_add(1, Ordering::Relaxed);
-        // Small ones, some of many frames, and a few of megabytes.
+        // The files are small, span many frames, or in a few cases have megabytes.
         let len = match self.dice.between(0, 9) {
             0 => self.dice.between(1 << 20, 2 << 20),
             1..=3 => self.dice.between(64 << 10, 512 << 10),
             _ => self.dice.between(1, 32 << 10),
         };
-        // Of some large ones only the front stays: their chunks are mostly dead then, and what lives is copied
-        // elsewhere.
+        // Truncate some large files. Their chunks are then mostly dead, and compaction copies the live data.
         let keep = match len >= 1 << 20 && self.dice.one_in(2) {
             true => self.dice.between(1, 64 << 10),
             false => len,
@@ -406,13 +405,13 @@ impl Worker {
 }
 
 impl Shared {
-    /// 500 years fit.
+    /// The type holds 500 years of nanoseconds.
     fn now(&self) -> Nanos {
         self.epoch.elapsed().as_nanos() as Nanos
     }
 }
 
-/// A write that is under way; noted as acknowledged or not when it is dropped.
+/// A write in progress. Dropping this records the write as acknowledged or unacknowledged.
 struct Written {
     shared: Arc<Shared>,
     register: Register,
@@ -429,7 +428,7 @@ impl Drop for Written {
     }
 }
 
-/// Leaves the first `keep` bytes.
+/// Writes a file, and keeps only its first `keep` bytes.
 async fn write_file(dfs: &Dfs, path: &str, bytes: Bytes, keep: u64) -> Result<(), Error> {
     let (folder, file) = match path.split_once('/') {
         Some((folder, file)) => {
@@ -452,7 +451,7 @@ async fn write_file(dfs: &Dfs, path: &str, bytes: Bytes, keep: u64) -> Result<()
     file.close().await
 }
 
-/// At most `max` bytes.
+/// Reads at most `max` bytes.
 async fn read_file(dfs: &Dfs, path: &str, max: usize) -> Result<Bytes, Error> {
     let mut at = FOLDER;
     for part in path.split('/') {

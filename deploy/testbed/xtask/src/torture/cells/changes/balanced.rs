@@ -1,5 +1,5 @@
-//! M16B: a datanode is emptied and gets its share again, chunk by chunk, while nodes die: whoever orders the moves,
-//! whoever receives or gives them, or anybody else.
+//! M16B: a datanode is emptied and then rebalanced, chunk by chunk, while nodes die. The victim is the leader, the
+//! target or a source of the moves, or any other node.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,21 +14,21 @@ use crate::torture::cells::kills::with_everybody_at_work;
 use crate::torture::plan::{Kind, Planned, Target, Turn, plan};
 use crate::torture::run::{Bed, DEADLINE, Run, SHAPE, wait, within};
 
-/// Of each node: small, so that little is much of it.
+/// Each node's file system is small, so that little data fills much of it.
 const FILE_SYSTEM: &str = "xfs:700M";
 
-/// MiB that are there all the time, and of each of the files that they are in at most: many files have many chunks.
+/// The total size of the permanent files and the largest size of one, in MiB. Many files give many chunks.
 const STANDING_MIB: u64 = 208;
 const FILE_MIB: u64 = 12;
 
-/// Points of a hundred between an emptied datanode and the fullest one at least.
+/// The minimum difference in usage between an emptied datanode and the fullest one, in percentage points.
 const UNEVEN: f64 = 25.0;
 
-/// Points by which datanodes may differ in the end, but for what is smaller than a chunk.
+/// The final difference in usage that is allowed between datanodes, in percentage points, plus up to one chunk.
 const THRESHOLD: &str = "5";
 const CHUNK_MAX: f64 = (64 << 20) as f64;
 
-/// A leader that is new has looked at its datanodes by then.
+/// A new leader has examined its datanodes after this time.
 const SETTLED: Duration = Duration::from_secs(4);
 
 pub fn under_kills(run: &mut Run) -> Result<()> {
@@ -65,8 +65,9 @@ fn every_datanode(run: &mut Run, bed: &Bed, figures: &mut Figures) -> Result<()>
     Ok(())
 }
 
-/// A mount has chunk files open for a minute or longer after it has read them. Those have no part in how full a disk is
-/// said to be once they are in the trash, and keep their room when they are deleted: a node that looks empty has none.
+/// Restarts the mounts, because a mount keeps chunk files open for a minute or more after reading them. Files in the
+/// datanode trash do not count towards the reported usage, and open files keep their space after deletion. A node that
+/// looks empty could therefore have no free space.
 fn mount_anew(bed: &Bed) -> Result<()> {
     ["m1", "m2"].iter().try_for_each(|mount| {
         bed.cluster.stop(mount)?;
@@ -78,7 +79,7 @@ fn folder(number: u64) -> String {
     format!("standing/{number}")
 }
 
-/// Files that are there all the time.
+/// Writes the files that exist for the whole cell.
 fn standing(run: &mut Run, bed: &Bed) -> Result<Vec<StreamReport>> {
     let (mut kept, mut all) = (0, Vec::new());
     while kept < STANDING_MIB {
@@ -97,13 +98,13 @@ fn standing(run: &mut Run, bed: &Bed) -> Result<Vec<StreamReport>> {
 #[derive(Default)]
 struct Figures {
     kills: super::Figures,
-    /// The leader or the emptied datanode among those that died while a chunk was on its way.
+    /// How often the victim during a move was the leader, and how often the emptied datanode.
     leaders: u64,
     emptied: u64,
     moved: Moved,
-    /// Looks at all standing chunks while some were moved.
+    /// The number of checks of all permanent chunks during the moves.
     looks: u64,
-    /// From the order to move until all was even.
+    /// The time from the start of balancing until the datanodes were balanced.
     even: Vec<Duration>,
     stuck: u64,
     most_apart: f64,
@@ -119,7 +120,7 @@ impl Figures {
         ));
         run.done.figures.extend(super::drained(&mut kills.drains));
         let (chunks, bytes) = self.moved.sum();
-        // What a leader did in its last moments is known to nobody.
+        // The count is a lower bound, because a killed leader's last moves are not reported.
         run.done.figures.push(format!(
             "at least {chunks} chunks moved, {} MiB; {looks} looks at their replicas meanwhile",
             bytes >> 20
@@ -132,8 +133,8 @@ impl Figures {
     }
 }
 
-/// Chunks and bytes that leaders say they have moved. Each counts from when it began to lead: by its term, the most of
-/// it.
+/// The chunks and bytes that the leaders report as moved. Each leader counts from the start of its term, so this keeps
+/// the highest values for each term.
 #[derive(Default)]
 struct Moved(BTreeMap<u64, (u64, u64)>);
 
@@ -148,7 +149,7 @@ impl Moved {
     }
 }
 
-/// How far a leader has come.
+/// The progress of balancing, as the leader reports it.
 struct Balance {
     on: bool,
     moving: u64,
@@ -160,7 +161,7 @@ struct Balance {
 }
 
 impl Balance {
-    /// `None` while nobody leads.
+    /// `None` while there is no leader.
     fn of(bed: &Bed) -> Option<Balance> {
         let status = bed.cluster.status().ok()?;
         Balance::read(&status["balance"], status["term"].as_u64()?).ok()
@@ -184,7 +185,7 @@ impl Balance {
     }
 }
 
-/// A datanode is emptied, and serves again with nothing on it.
+/// Decommissions a datanode, and returns it to service empty.
 fn empty(run: &mut Run, bed: &Bed, node: &str, figures: &mut Figures) -> Result<()> {
     insist(bed, ["balance", "off"], || Ok(false))?;
     let begun = Instant::now();
@@ -199,7 +200,7 @@ fn empty(run: &mut Run, bed: &Bed, node: &str, figures: &mut Figures) -> Result<
     uneven.map(drop).with_context(|| format!("{:?} apart", Balance::of(bed).map(|balance| balance.apart)))
 }
 
-/// The empty datanode gets its share while nodes die.
+/// Rebalances onto the empty datanode while nodes die.
 fn fill(
     run: &mut Run,
     bed: &Bed,
@@ -245,7 +246,7 @@ fn kill_and_wait(
     insist(bed, ["balance", "on", "--threshold", THRESHOLD], || Ok(false))?;
     for target in kills {
         let among = figures.kills.in_mid_change;
-        // It dies as soon as a move is seen.
+        // Kill the node as soon as a move is in progress.
         let killed =
             super::kill_each(bed, turn, std::slice::from_ref(target), &mut figures.kills, || wait_for_moves(bed));
         run.verdict.hold(Invariant::CallsEnd, killed)?;
@@ -264,7 +265,7 @@ fn kill_and_wait(
     Ok(format!("{:.1} points apart{stuck} after {:.1} s", even.apart, took.as_secs_f64()))
 }
 
-/// Whether a chunk is on its way, as soon as one is; otherwise when nothing is left to be moved.
+/// Returns `true` as soon as a move is in progress, and `false` when nothing is left to move.
 fn wait_for_moves(bed: &Bed) -> Result<bool> {
     let (end, mut rests_since) = (Instant::now() + DEADLINE, None::<Instant>);
     loop {
@@ -283,7 +284,7 @@ fn wait_for_moves(bed: &Bed) -> Result<bool> {
     }
 }
 
-/// What the operator's command says in the end.
+/// Waits until the operator's command reports that balancing has finished.
 fn wait_until_even(bed: &Bed) -> Result<Balance> {
     let end = Instant::now() + DEADLINE;
     loop {
@@ -301,7 +302,8 @@ fn wait_until_even(bed: &Bed) -> Result<Balance> {
     }
 }
 
-/// The threshold and a chunk apart, unless nothing was left that could be moved; and not because there is nothing.
+/// Checks that the datanodes differ by at most the threshold plus one chunk, unless balancing is stuck. In either case,
+/// the emptied datanode must have received replicas.
 fn is_even(bed: &Bed, emptied: &str, even: &Balance) -> Result<()> {
     wait_until_live(bed, emptied)?;
     let found = datanode(bed, emptied)?;
@@ -315,7 +317,7 @@ fn is_even(bed: &Bed, emptied: &str, even: &Balance) -> Result<()> {
     Ok(())
 }
 
-/// What was seen while chunks were moved.
+/// The observations during the moves.
 #[derive(Default)]
 struct Watched {
     moved: Moved,
@@ -324,12 +326,12 @@ struct Watched {
     few: Vec<Value>,
 }
 
-/// Asks who leads for how much was moved, and for the replicas of what is there all the time: dying takes none away for
-/// as long as it lasts here.
+/// Polls the leader for the amount moved, and for the replicas of the permanent files. The outages here are too short
+/// for a dead node's replicas to stop counting.
 fn watch(bed: &Bed, stop: &AtomicBool) -> Watched {
     let mut watched = Watched::default();
     while !stop.load(Ordering::Relaxed) {
-        // Nobody answers while nobody leads.
+        // There is no answer while there is no leader.
         if let Some(Balance { term, moved: (chunks, bytes), .. }) = Balance::of(bed) {
             watched.moved.note(term, chunks, bytes);
         }

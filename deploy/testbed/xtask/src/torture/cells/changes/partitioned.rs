@@ -1,4 +1,5 @@
-//! M16N: changes that are ordered while links are cut. The operator reaches everybody, and insists.
+//! M16N: administrative changes while links are cut. The operator can reach every node, and repeats each command until
+//! it succeeds.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -15,11 +16,11 @@ use crate::torture::cells::network::Cut;
 use crate::torture::plan::{Change, Kind, Partition, Planned, PlannedCut, Target, Turn, plan};
 use crate::torture::run::{Bed, DEADLINE, Run, SHAPE, wait};
 
-/// Only its own success shows that an order was carried out: it can be given twice, and who is asked may know of
-/// neither.
+/// Only a command's own success shows that it took effect. The command can be given twice, and a namenode that is
+/// queried may know of neither attempt.
 const NEVER: fn() -> Result<bool> = || Ok(false);
 
-/// A leader that was cut off hears of its successor by then: until it does it answers an operator, with what was so.
+/// A deposed leader has learned of its successor after this time. Until then, it answers an operator with stale state.
 const DEPOSED: Duration = Duration::from_secs(10);
 
 pub fn under_partitions(run: &mut Run) -> Result<()> {
@@ -55,14 +56,14 @@ fn every_change(run: &mut Run, bed: &Bed, figures: &mut Figures) -> Result<()> {
 
 #[derive(Default)]
 struct Figures {
-    /// Orders that were carried out, those of them that were so before the first link was cut, and those that were so
-    /// before the first one worked again.
+    /// The number of commands that took effect, of those that did so before the first link was cut, and of those that
+    /// did so before the first link was restored.
     orders: u64,
     before_the_cut: u64,
     under_the_cut: u64,
     /// Commands that had to be repeated.
     failures: u64,
-    /// How long decommissioning took, from the order to its end.
+    /// How long each decommission took, from the command to its completion.
     drains: Vec<Duration>,
     members: u64,
     hand_overs: u64,
@@ -91,7 +92,7 @@ impl Figures {
     }
 }
 
-/// A change under way, and all that it is done to.
+/// A change in progress, with the cluster and the network that it affects.
 struct Scene<'a> {
     run: &'a mut Run,
     bed: &'a Bed,
@@ -100,7 +101,7 @@ struct Scene<'a> {
     figures: &'a mut Figures,
 }
 
-/// What came of an order.
+/// The result of a command.
 struct Outcome<T> {
     value: T,
     took: Duration,
@@ -111,7 +112,7 @@ struct Outcome<T> {
 enum Ended {
     /// Before the first link was cut.
     Before,
-    /// Before the first link worked again.
+    /// Before the first link was restored.
     Under,
     After,
 }
@@ -144,7 +145,7 @@ impl Scene<'_> {
         let empty = self.ordered(cut, None, || {
             let failures = insist(bed, ["datanode", "decommission", node], || Ok(duty(bed, node)? != "serving"))?;
             let what = format!("{node} is decommissioned");
-            // Whoever led before the cut may be asked, and say what was so then: that it serves.
+            // The query may reach the leader from before the cut, which still reports the node as serving.
             wait(&what, DEADLINE, || Ok(duty(bed, node)? == "decommissioned"))?;
             Ok(failures)
         })?;
@@ -188,15 +189,16 @@ impl Scene<'_> {
         let newcomer = make_newcomer(bed, self.network)?;
         let Newcomer { name, addr, raft_addr } = &newcomer;
         let came = self.ordered(more, Some(name), || {
-            // By its addresses the same order may be given twice; without them it would be one for another namenode.
+            // With explicit addresses, the command is idempotent. Without them, a repetition would add another
+            // namenode.
             insist(bed, ["namenode", "add", name, addr, raft_addr, "--id", number(name)], || {
-                // Whom the group does not know when it is refused, the command stops.
+                // A refused command stops the new namenode if the group does not know it yet.
                 bed.cluster.start(name)?;
                 Ok(false)
             })
         });
         if came.is_err() {
-            // `dfs down` may not know it.
+            // `dfs down` may not know this namenode.
             bed.cluster.kill(name)?;
         }
         let came = came?;
@@ -205,13 +207,13 @@ impl Scene<'_> {
         self.expect_voters(&expected)?;
 
         let goes = bed.node(target)?;
-        // Whoever cuts off the one that goes cuts off this one.
+        // A cut that isolates the departing namenode must isolate this same node.
         let cut = match &less.shape {
             Partition::Alone(alone) if alone == target => Partition::Alone(Target::Node(goes.clone())),
             other => other.clone(),
         };
         let less = PlannedCut { shape: cut, ..less.clone() };
-        // By its number, for the same reason: nobody has the name of one that is gone.
+        // Use the ID, so that the command can be repeated. A removed namenode can no longer be found by its name.
         let went = self.ordered(&less, None, || insist(bed, ["namenode", "remove", number(&goes)], NEVER))?;
         expected.remove(&goes);
         self.expect_voters(&expected)?;
@@ -222,8 +224,8 @@ impl Scene<'_> {
         Ok(format!("{name} came after {}; {goes} went after {}", came.words(), went.words()))
     }
 
-    /// First undisturbed, which shows that nobody is left in doubt, then under each cut. A successor that is not
-    /// reached does not lead, and then the old leader or another one does.
+    /// Transfers the leadership, first without faults, which shows that no namenode is left in doubt, and then under
+    /// each cut. If the target is unreachable, the old leader or another namenode leads.
     fn hand_over(&mut self, cuts: &[PlannedCut]) -> Result<String> {
         let bed = self.bed;
         let to = bed.node(&Target::Follower(0))?;
@@ -255,7 +257,7 @@ impl Scene<'_> {
         Ok(said.join("; "))
     }
 
-    /// An order that is carried out in the end, though a cut comes about when it is given.
+    /// Runs a command that must eventually take effect, although links are cut at about the same time.
     fn ordered(
         &mut self,
         cut: &PlannedCut,
@@ -270,14 +272,14 @@ impl Scene<'_> {
         Ok(outcome)
     }
 
-    /// Gives an order, cuts links a moment before or after that, mends them, and waits for the order's end.
+    /// Starts a command, cuts links just before or after that, restores them, and waits for the command to finish.
     fn under<T: Send>(
         &mut self,
         cut: &PlannedCut,
         newcomer: Option<&str>,
         order: impl FnOnce() -> Result<T> + Send,
     ) -> Result<Outcome<T>> {
-        // Who is meant is asked before: a moment after the order there may be nobody to ask.
+        // Resolve the targets first, because there may be no leader to ask just after the command.
         let shape = named(&cut.shape, &self.bed.cluster.namenodes(), newcomer)?;
         let links = Cut::of(self.bed, self.network, &shape)?;
         let ms = |ms: i64| Duration::from_millis(ms.max(0).unsigned_abs());
@@ -301,7 +303,7 @@ impl Scene<'_> {
         })
     }
 
-    /// What holds once all links work: everybody is there, and the namenodes agree on who leads.
+    /// Checks, once all links work, that every node is present and that the namenodes agree on the leader.
     fn is_whole(&mut self) -> Result<()> {
         let bed = self.bed;
         let one = wait("one leader and no change under way", DEADLINE, || Ok(voters_of_one_leader(bed).is_ok()));
@@ -326,7 +328,7 @@ impl Scene<'_> {
         self.run.verdict.hold(Invariant::AcknowledgedSurvives, is)
     }
 
-    /// These vote and nobody else, and all of them have the same state.
+    /// Checks that exactly these namenodes vote, and that all of them have the same state.
     fn expect_voters(&mut self, expected: &BTreeSet<String>) -> Result<()> {
         let bed = self.bed;
         let is = voters(bed).and_then(|voters| {
@@ -339,16 +341,17 @@ impl Scene<'_> {
     }
 }
 
-/// A namenode that runs and is no member yet.
+/// A namenode that is running but is not a member yet.
 struct Newcomer {
     name: String,
     addr: String,
     raft_addr: String,
 }
 
-/// What an operator does who adds a machine. `dfs namenode add` makes folder, certificate and configuration, but knows
-/// machines with this one's address only: under `--netns` it gives the newcomer one at which nobody else finds it, and
-/// is refused before anything has changed. So it gets wires before that, and its own address after it.
+/// Prepares a new namenode, as an operator does to add a machine. `dfs namenode add` creates the folder, the
+/// certificate and the configuration, but knows only this machine's address. Under `--netns`, no other node can reach
+/// that address, so the cluster refuses the command before anything has changed. This function therefore connects the
+/// namenode to the network first, and sets its own address afterwards.
 fn make_newcomer(bed: &Bed, network: &mut Network) -> Result<Newcomer> {
     let listed: Value = serde_json::from_str(&bed.cluster.run(["namenode", "list", "--json"])?)?;
     let used = listed["used"].as_array().context("numbers have been used")?;
@@ -370,12 +373,12 @@ fn make_newcomer(bed: &Bed, network: &mut Network) -> Result<Newcomer> {
     Ok(Newcomer { addr: address("listen")?, raft_addr: address("raft_listen")?, name })
 }
 
-/// The number of a namenode, which is in its name.
+/// The ID of a namenode, which is part of its name.
 fn number(name: &str) -> &str {
     name.trim_start_matches("nn")
 }
 
-/// Who votes, as one says that leads; an error while a change is under way.
+/// The voters, as a leader reports them. Fails during a membership change.
 fn voters_of_one_leader(bed: &Bed) -> Result<BTreeSet<String>> {
     let listed: Value = serde_json::from_str(&bed.cluster.run(["namenode", "list", "--json"])?)?;
     let members = listed["members"].as_array().context("a group has members")?;
@@ -384,7 +387,8 @@ fn voters_of_one_leader(bed: &Bed) -> Result<BTreeSet<String>> {
     Ok(voters(bed)?.into_iter().collect())
 }
 
-/// Whoever votes runs, and is in the file that the next command goes by, and nobody else is.
+/// Checks that every voter is running, and that the cluster file, which the next command uses, lists exactly the
+/// voters.
 fn all_run(bed: &Bed) -> Result<()> {
     let voters = voters_of_one_leader(bed)?;
     let named: BTreeSet<String> = bed.cluster.namenodes().into_iter().collect();
@@ -396,8 +400,8 @@ fn all_run(bed: &Bed) -> Result<()> {
     Ok(())
 }
 
-/// A plan knows the namenodes that there were in the beginning: it means those that are in their places. And it does
-/// not know who is about to join.
+/// Resolves the names in a planned partition. The plan knows only the initial namenodes, so each name stands for the
+/// namenode that now has its position. The plan also does not know the name of a joining namenode.
 fn named(shape: &Partition, namenodes: &[String], newcomer: Option<&str>) -> Result<Partition> {
     let planned = SHAPE.namenodes();
     let is = |name: &String| {
@@ -430,7 +434,7 @@ mod tests {
         let alone = Partition::Alone(Target::Node("nn6".to_owned()));
         assert_eq!(named(&newcomer, &namenodes, Some("nn6")).unwrap(), alone);
         assert!(named(&newcomer, &namenodes, None).is_err());
-        // Who leads is asked when the time has come.
+        // The leader is resolved only when the cut begins.
         let leader = Partition::Alone(Target::Leader);
         assert_eq!(named(&leader, &namenodes, None).unwrap(), leader);
     }
