@@ -76,11 +76,6 @@ pub enum Plane {
 impl Plane {
     pub const ALL: [Plane; 3] = [Plane::Meta, Plane::Raft, Plane::Data];
 
-    /// The name of this release's version.
-    pub fn alpn(self) -> &'static [u8] {
-        self.alpn_of(Release::Current)
-    }
-
     pub fn alpn_of(self, release: Release) -> &'static [u8] {
         match (self, release) {
             (Plane::Meta, Release::Current) => b"dfs-meta/25",

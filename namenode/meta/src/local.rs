@@ -151,12 +151,6 @@ impl LocalTree {
         self.directories.contains(&inode)
     }
 
-    /// The directory here that is known to have this name, whose entry is not here.
-    pub fn top_named(&self, parent: InodeId, name: &Name) -> Option<InodeId> {
-        let mut tops = self.tops.iter();
-        tops.find(|(_, (above, called))| *above == parent && called.as_ref() == Some(name)).map(|(top, _)| *top)
-    }
-
     /// The directories here that may have this name, whose entry is not here.
     pub fn tops_named(&self, parent: InodeId, name: &Name) -> Vec<InodeId> {
         let may_be = |(above, called): &(InodeId, Option<Name>)| {

@@ -210,13 +210,3 @@ pub fn held_by_another(
         }),
     }
 }
-
-/// The file and the session that has its journal, unless that is this session. The holder may have ended.
-pub fn has_journal_of_another(
-    view: &dyn View,
-    session: SessionId,
-    inode: InodeId,
-) -> Result<Option<(InodeId, SessionId)>, Fault> {
-    let journal = rows::journal(view, inode)?.filter(|journal| journal.session != session);
-    Ok(journal.map(|journal| (inode, journal.session)))
-}
