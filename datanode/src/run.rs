@@ -42,8 +42,8 @@ pub fn prepare(config: &Config) -> anyhow::Result<()> {
 /// Runs a datanode until `shutdown`, then stops it in order. It sends on `started` once it listens, before it has
 /// scanned its volumes.
 ///
-/// Fails if the configuration, the certificate or the folders do not fit together, if the port is taken,
-/// or if a part of the node ends that should not.
+/// Fails if the configuration, the certificate and the directories do not match, if the port is in use,
+/// or if one of the datanode's tasks ends unexpectedly.
 pub fn run(
     config: Config,
     started: oneshot::Sender<()>,

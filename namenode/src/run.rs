@@ -44,8 +44,8 @@ const EVENTS: usize = 16_384;
 /// `started` once it listens, with or without a leader.
 ///
 /// # Errors
-/// When it cannot start (configuration, certificate, data folder, port, damaged store), or when its
-/// store fails while it runs: it must then not go on.
+/// If it cannot start because of its configuration, certificate, data directory, port or a damaged store. Also if its
+/// store fails while it runs, after which it must not continue.
 pub fn run(
     config: Config,
     rules: Option<HealthRules>,

@@ -1,4 +1,4 @@
-//! What a leader's thread does for each command, without disk and network: `cargo bench -p dfs-planner`.
+//! Measures the leader's processor time for each command, without disk or network: `cargo bench -p dfs-planner`.
 
 use std::hint::black_box;
 use std::net::IpAddr;

@@ -1,27 +1,27 @@
-//! Plans copies and drops so that every sealed chunk gets back the replicas it should have.
+//! Plans copies and drops, so that every sealed chunk gets back its target number of replicas.
 //!
-//! The order is by risk: chunks of which one copy is left, then those below `min_copies`, then the
-//! rest. A replica counts while its node lives; one on a node that is silent but not given up, or that
-//! left in order a short while ago or is in maintenance, counts too unless only one live copy is left. A replica that
-//! is to leave its node is copied like a lost one, is a source meanwhile, and is dropped last. A copy is planned from
-//! live holders to the live node that the placement rule selects, within each node's budget. A replica is dropped
-//! only if, without it, as many live and confirmed good ones as wanted remain (or, if it is itself bad,
-//! at least one). While one replica is damaged, only those count as confirmed that were read since.
+//! Chunks are ordered by risk: those with one replica left, then those below `min_copies`, then the rest. A replica
+//! counts while its datanode is live. It also counts if the datanode is silent but not yet dead, was shut down recently
+//! or is in maintenance, unless only one live replica is left. A replica that must leave its datanode is copied like a
+//! lost one, serves as a source meanwhile, and is dropped last.
 //!
-//! Where all that is left is damaged, a copy is tried from all of it: frames that are good in any replica make it
-//! whole.
+//! A copy goes from live holders to the live datanode that the placement rule selects, within each datanode's budget.
+//! Copies go to different racks and machines as far as possible ([`dfs_meta::state::spread`]). A replica is dropped
+//! only if the target number of live, confirmed and good replicas remains without it, or at least one if it is itself
+//! bad. While one replica is damaged, only those that were verified since count as confirmed.
 //!
-//! Where all that is left is *short* (whole, but without the chunk's end, which no copy could bring back), the chunk is
-//! cut to the longest of them. That takes the word of every counted replica's node, live and with its disks scanned:
-//! one that is away may have the end, and one that is damaged in the middle may have good frames behind the damage.
+//! If all remaining replicas are damaged, a copy is tried from all of them, because each frame needs to be good in only
+//! one.
 //!
-//! Copies go to different racks and machines as far as there are any ([`dfs_meta::state::spread`]).
+//! If all remaining replicas are *short*, which means intact but without the chunk's end, no copy can restore that end.
+//! The chunk is then truncated to the longest of them. This needs a report from the datanode of every counted replica,
+//! which must be live and have scanned its disks. An absent replica may have the end, and one that is damaged in the
+//! middle may have good frames after the damage.
 //!
-//! With what budget that leaves, chunks that need nothing are moved: out of racks that have more than one copy of them,
-//! and from full nodes to empty ones. A move is a copy that nobody needs, after which another replica is superfluous
-//! ([`balance`]).
+//! The remaining budget moves healthy chunks: out of racks that have more than one of their replicas, and from full
+//! datanodes to emptier ones. A move is an extra copy, after which another replica is surplus ([`balance`]).
 //!
-//! What is planned names everything, with the epoch: carried out late or twice, it does no harm.
+//! A plan names every chunk with its epoch, so executing it late or twice does no harm.
 
 mod apart;
 mod backlog;

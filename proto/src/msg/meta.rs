@@ -30,7 +30,7 @@ use crate::name::Name;
 use crate::tags::{self, tagged};
 use crate::xattr::{XattrMode, XattrName, XattrValue};
 
-/// Everything that may arrive on the meta plane. Which roles may send which is decided per request.
+/// A request on the meta plane. The roles that may send it depend on the variant.
 ///
 /// The reply is a [`MetaReply`], unless a variant names another type. Send such a request as a [`Call`](super::calls::Call).
 #[tagged(retired(8))]

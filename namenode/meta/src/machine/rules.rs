@@ -34,8 +34,7 @@ pub const PREVIOUS: u32 = PREVIOUS_RULES;
 // Otherwise there would be nothing to finalize.
 const _: () = assert!(NEWEST > PREVIOUS_RULES);
 
-/// Rules 5 have this many of `Table::ALL`. Rules 6 have all, and later rules add none, because `Table` is a released
-/// enum.
+/// Rules 5 have this many of `Table::ALL`. Rules 6 and later have all.
 const TABLES_OF_RULES_5: usize = 43;
 
 /// The tables that exist under these rules. The others have no rows.
