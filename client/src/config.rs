@@ -186,10 +186,10 @@ pub struct Options {
     pub readahead_max_bytes: usize,
     /// Caches names and attributes, which the leader invalidates. The application must then check by itself that the
     /// caller may search a directory, as the kernel does for a mount. Default: off.
-    pub remember: bool,
+    pub cache_metadata: bool,
     /// Has new directories delegated to this client until another client accesses them. The client applies changes in
     /// them locally and sends them in batches. If the cluster setting `directory-delegations` is on, the same applies to
-    /// existing directories that it changes repeatedly. Requires `remember`. Default: off.
+    /// existing directories that it changes repeatedly. Requires `cache_metadata`. Default: off.
     pub write_behind: bool,
     /// Makes [`File::settle`](crate::File::settle) wait as a sync does, and stores other changes of names and attributes
     /// within about 50 ms instead of two seconds. It matters only with `write_behind`. Default: off; mounts turn it on.
@@ -225,7 +225,7 @@ impl Default for Options {
             hard: false,
             dirty_max_bytes: 256 << 20,
             readahead_max_bytes: 128 << 20,
-            remember: false,
+            cache_metadata: false,
             write_behind: false,
             sync_on_close: false,
             atime: false,

@@ -80,7 +80,7 @@ pub fn errno(kind: ErrorKind) -> i32 {
         ErrorKind::NotLeader
         | ErrorKind::Unavailable
         | ErrorKind::Timeout
-        | ErrorKind::Private
+        | ErrorKind::Delegated
         | ErrorKind::TooFewNodes => libc::ETIMEDOUT,
 
         // The client renews or replaces what these name; if one gets here, that has failed.

@@ -109,7 +109,7 @@ pub use dfs_proto::{
     Timestamp, WireError, XattrKinds, XattrMode, XattrName, XattrValue,
 };
 pub use dfs_rpc::{Fabric, Host, Network, RpcError, TlsFiles};
-pub use engine::kernel_cache::{Mark, TakeBack};
+pub use engine::kernel_cache::{Invalidator, Mark};
 pub use engine::locks::reclaim::LockOwners;
 pub use engine::loss::MountInfo;
 pub use error::{Error, Result, errno};
@@ -124,7 +124,7 @@ pub mod admin {
     pub use dfs_proto::msg::keys::{Expiring, KeyInfo, Renewal, Scope, Users};
     pub use dfs_proto::msg::meta::ReplicaAt;
     pub use dfs_proto::msg::placement::{ChunkPlacement, ClassState, ClassStatus, VolumeLabel};
-    pub use dfs_proto::msg::policy::{Coding, Governance, Governed, Policy, Quota, Storage, Usage};
+    pub use dfs_proto::msg::policy::{Coding, EffectivePolicy, Policy, Quota, QuotaDomain, Storage, Usage};
     pub use dfs_proto::msg::stripes::{AcceptedLoss, Share, StripeCounts, StripeInfo, StripeState, StripeStatus};
     pub use dfs_proto::msg::upgrade::{Process, ProcessKind, Program, ProgramCount, UpgradeStatus};
     pub use dfs_proto::release::Release;

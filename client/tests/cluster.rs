@@ -4,6 +4,8 @@
 
 #[path = "cluster/crash.rs"]
 mod crash;
+#[path = "cluster/delegated.rs"]
+mod delegated;
 #[path = "cluster/doubt.rs"]
 mod doubt;
 #[path = "cluster/fake.rs"]
@@ -16,8 +18,6 @@ mod hashes;
 mod journal;
 #[path = "cluster/logs.rs"]
 mod logs;
-#[path = "cluster/private.rs"]
-mod private;
 #[path = "cluster/ranges.rs"]
 mod ranges;
 #[path = "cluster/read_counts.rs"]
@@ -96,11 +96,11 @@ async fn a_flushed_write_is_seen_by_another_client() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_not_stored_yet_in_a_private_directory_is_read_and_lent_without_a_question() {
+async fn what_is_not_stored_yet_in_a_delegated_directory_is_read_and_leased_without_a_question() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
-    let (noted, mut taken_back) = tokio::sync::mpsc::unbounded_channel();
-    dfs.set_take_back(Box::new(move |inode| noted.send(inode).is_ok()));
+    let (noted, mut invalidated) = tokio::sync::mpsc::unbounded_channel();
+    dfs.set_invalidator(Box::new(move |inode| noted.send(inode).is_ok()));
     let options = MakeOptions::default();
     let made = dfs.make(&ROOT, InodeId::ROOT, &name("own"), NewNode::Directory, 0o755, options).await.unwrap();
     let directory = made.attr.inode;
@@ -115,15 +115,15 @@ async fn what_is_not_stored_yet_in_a_private_directory_is_read_and_lent_without_
     assert!(file.read(0, 9999).await.unwrap() == bytes && file.read(4000, 500).await.unwrap() == bytes[4000..4500]);
     let attr = dfs.lookup(&ROOT, directory, &name("file")).await.unwrap();
     assert_eq!(attr.size_bytes, 5000);
-    assert!(dfs.lend(&attr, Duration::from_millis(100)) > Duration::ZERO);
+    assert!(dfs.lease_attr(&attr, Duration::from_millis(100)) > Duration::ZERO);
     let older = Attr { size_bytes: 4000, ..attr.clone() };
-    assert_eq!(dfs.lend(&older, Duration::from_millis(100)), Duration::ZERO, "an answer that was overtaken");
+    assert_eq!(dfs.lease_attr(&older, Duration::from_millis(100)), Duration::ZERO, "an answer that was overtaken");
     assert_eq!(cluster.namenode.asked.load(Ordering::SeqCst), asked);
 
     // The commit changes the ctime, and the kernel has cached the old one.
     drop(stored);
     file.sync().await.unwrap();
-    let told = tokio::time::timeout(Duration::from_secs(20), taken_back.recv()).await;
+    let told = tokio::time::timeout(Duration::from_secs(20), invalidated.recv()).await;
     assert_eq!(told.expect("the kernel is not made to forget"), Some(inode));
     drop(file);
     dfs.shutdown().await.unwrap();
@@ -131,11 +131,11 @@ async fn what_is_not_stored_yet_in_a_private_directory_is_read_and_lent_without_
 
 /// The options of a mount with write-behind.
 fn behind() -> Options {
-    Options { remember: true, write_behind: true, ..Options::default() }
+    Options { cache_metadata: true, write_behind: true, ..Options::default() }
 }
 
 /// Creates a delegated directory that root owns, and an unopened file in it.
-async fn private_file(dfs: &Dfs, mode: u16) -> InodeId {
+async fn delegated_file(dfs: &Dfs, mode: u16) -> InodeId {
     let options = MakeOptions::default();
     let made = dfs.make(&ROOT, InodeId::ROOT, &name("own"), NewNode::Directory, 0o755, options).await.unwrap();
     let options = MakeOptions::default();
@@ -143,18 +143,18 @@ async fn private_file(dfs: &Dfs, mode: u16) -> InodeId {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_name_that_was_lent_for_longer_is_not_moved_out_before_that_is_over() {
+async fn a_name_that_was_leased_for_longer_is_not_moved_out_before_that_is_over() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
-    dfs.set_take_back(Box::new(|_| true));
-    private_file(&dfs, 0o644).await;
+    dfs.set_invalidator(Box::new(|_| true));
+    delegated_file(&dfs, 0o644).await;
     let directory = dfs.lookup(&ROOT, InodeId::ROOT, &name("own")).await.unwrap().inode;
     let attr = dfs.lookup(&ROOT, directory, &name("file")).await.unwrap();
-    let lend = |_| (Instant::now(), dfs.lend_name(directory, &name("file"), &attr, Duration::from_millis(100)));
-    let (lent, term) = (0..10_000).map(lend).max_by_key(|(_, term)| *term).unwrap();
+    let lease = |_| (Instant::now(), dfs.lease_name(directory, &name("file"), &attr, Duration::from_millis(100)));
+    let (leased, term) = (0..10_000).map(lease).max_by_key(|(_, term)| *term).unwrap();
     assert_eq!(term, Duration::from_millis(500));
     dfs.rename(&ROOT, directory, &name("file"), InodeId::ROOT, &name("out"), RenameMode::Replace).await.unwrap();
-    assert!(lent.elapsed() >= term, "the kernel still believes it");
+    assert!(leased.elapsed() >= term, "the kernel still believes it");
 }
 
 #[tokio::test(start_paused = true)]
@@ -162,11 +162,11 @@ async fn a_directory_is_removed_or_renamed_while_the_kernel_believes_the_names_i
     const LONG: Duration = Duration::from_secs(3600);
     let cluster = Cluster::start_with_lease(3, LONG).await;
     let dfs = cluster.client_with(behind()).await;
-    dfs.set_take_back(Box::new(|_| true));
-    private_file(&dfs, 0o644).await;
+    dfs.set_invalidator(Box::new(|_| true));
+    delegated_file(&dfs, 0o644).await;
     let directory = dfs.lookup(&ROOT, InodeId::ROOT, &name("own")).await.unwrap().inode;
     let attr = dfs.lookup(&ROOT, directory, &name("file")).await.unwrap();
-    assert!(dfs.lend_name(directory, &name("file"), &attr, LONG) > LONG / 2);
+    assert!(dfs.lease_name(directory, &name("file"), &attr, LONG) > LONG / 2);
     let gone = async {
         let (top, mode) = (InodeId::ROOT, RenameMode::Replace);
         dfs.unlink(&ROOT, directory, &name("file")).await.unwrap();
@@ -178,14 +178,14 @@ async fn a_directory_is_removed_or_renamed_while_the_kernel_believes_the_names_i
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_leader_is_asked_again_before_the_name_of_a_private_directory_is_forgotten() {
+async fn the_leader_is_asked_again_before_the_name_of_a_delegated_directory_is_forgotten() {
     const LONG: Duration = Duration::from_secs(3600);
     let cluster = Cluster::start_with_lease(3, LONG).await;
     let _told_of_changes = cluster.namenode.recalls();
     cluster.namenode.believed_ms.store(600_000, Ordering::SeqCst);
     let dfs = cluster.client_with(behind()).await;
-    dfs.set_take_back(Box::new(|_| true));
-    private_file(&dfs, 0o644).await;
+    dfs.set_invalidator(Box::new(|_| true));
+    delegated_file(&dfs, 0o644).await;
     let (top, own) = (InodeId::ROOT, name("own"));
     let asked = || cluster.namenode.asked.load(Ordering::SeqCst);
     let asked_again = async {
@@ -197,7 +197,7 @@ async fn the_leader_is_asked_again_before_the_name_of_a_private_directory_is_for
         // Act like a kernel that wants a longer TTL than the client's cache lease allows.
         while asked() == before {
             let attr = dfs.lookup(&ROOT, top, &own).await.unwrap();
-            dfs.lend_name(top, &own, &attr, LONG);
+            dfs.lease_name(top, &own, &attr, LONG);
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
     };
@@ -210,7 +210,7 @@ async fn files_that_a_user_may_not_open_are_not_in_the_way_of_those_opened_ahead
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(3600)).await;
     let _told_of_changes = cluster.namenode.recalls();
     cluster.namenode.believed_ms.store(600_000, Ordering::SeqCst);
-    let dfs = cluster.client_with(Options { remember: true, ..Options::default() }).await;
+    let dfs = cluster.client_with(Options { cache_metadata: true, ..Options::default() }).await;
     let user = Caller { uid: 1000, gid: 1000, ..ROOT };
     let mut files = Vec::new();
     for number in 0..200 {
@@ -231,7 +231,7 @@ async fn files_that_a_user_may_not_open_are_not_in_the_way_of_those_opened_ahead
 /// Waits until the directory is no longer delegated.
 async fn shared(cluster: &Cluster, directory: InodeId) {
     let shared = async {
-        while cluster.namenode.is_private(directory) {
+        while cluster.namenode.is_delegated(directory) {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
@@ -243,7 +243,7 @@ async fn directories_about_which_the_namenode_decides_are_everybodys_soon() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
     let (top, file) = (InodeId::ROOT, name("file"));
-    private_file(&dfs, 0o644).await;
+    delegated_file(&dfs, 0o644).await;
     let given_up = dfs.lookup(&ROOT, top, &name("own")).await.unwrap().inode;
     dfs.rename(&ROOT, given_up, &file, top, &file, RenameMode::Replace).await.unwrap();
 
@@ -267,7 +267,7 @@ async fn a_directory_that_is_not_shared_yet_can_be_asked_for_after_changes_of_le
     let mut recall = cluster.namenode.recalls();
     let (hard, op_deadline) = (true, Duration::from_millis(500));
     let dfs = cluster.client_with(Options { hard, op_deadline, ..behind() }).await;
-    let (top, inode) = (InodeId::ROOT, private_file(&dfs, 0o644).await);
+    let (top, inode) = (InodeId::ROOT, delegated_file(&dfs, 0o644).await);
     let directory = dfs.lookup(&ROOT, top, &name("own")).await.unwrap().inode;
     dfs.make(&ROOT, directory, &name("other"), NewNode::File, 0o644, MakeOptions::default()).await.unwrap();
     // While the directory has unstored data, the client returns its delegation only after a recall.
@@ -278,13 +278,13 @@ async fn a_directory_that_is_not_shared_yet_can_be_asked_for_after_changes_of_le
         // Dropping the old sender ends the stream.
         recall = cluster.namenode.recalls();
         let watched = async {
-            while !cluster.namenode.is_watched() {
+            while !cluster.namenode.has_cache_stream() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
         tokio::time::timeout(Duration::from_secs(20), watched).await.expect("the client does not ask to be told");
     }
-    assert!(cluster.namenode.is_private(directory));
+    assert!(cluster.namenode.is_delegated(directory));
     recall.send(directory).unwrap();
     shared(&cluster, directory).await;
     cluster.datanodes.iter().for_each(|node| *node.faults.lock() = Faults::default());
@@ -295,7 +295,7 @@ async fn a_directory_that_is_not_shared_yet_can_be_asked_for_after_changes_of_le
 async fn a_file_that_is_open_in_a_directory_that_is_given_up_is_known_to_be_open() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
-    let open = dfs.open(&ROOT, private_file(&dfs, 0o644).await, OpenMode::READ).await.unwrap();
+    let open = dfs.open(&ROOT, delegated_file(&dfs, 0o644).await, OpenMode::READ).await.unwrap();
     let (top, directory) = (InodeId::ROOT, dfs.lookup(&ROOT, InodeId::ROOT, &name("own")).await.unwrap().inode);
     dfs.make(&ROOT, directory, &name("other"), NewNode::File, 0o644, MakeOptions::default()).await.unwrap();
     dfs.rename(&ROOT, directory, &name("other"), top, &name("other"), RenameMode::Replace).await.unwrap();
@@ -311,7 +311,7 @@ async fn nobody_waits_for_ever_for_a_mount_that_does() {
     let recall = cluster.namenode.recalls();
     let (hard, op_deadline) = (true, Duration::from_millis(500));
     let dfs = cluster.client_with(Options { hard, op_deadline, ..behind() }).await;
-    let inode = private_file(&dfs, 0o644).await;
+    let inode = delegated_file(&dfs, 0o644).await;
     let directory = dfs.lookup(&ROOT, InodeId::ROOT, &name("own")).await.unwrap().inode;
     cluster.datanodes.iter().for_each(|node| node.faults.lock().refuse_appends = true);
     let bytes = pattern(3, 5000);
@@ -326,10 +326,10 @@ async fn nobody_waits_for_ever_for_a_mount_that_does() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reader_in_a_private_directory_does_not_depend_on_one_who_came_before() {
+async fn a_reader_in_a_delegated_directory_does_not_depend_on_one_who_came_before() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
-    let inode = private_file(&dfs, 0o604).await;
+    let inode = delegated_file(&dfs, 0o604).await;
     let stored = cluster.namenode.commits.write().await;
     let bytes = pattern(3, 5000);
     dfs.open(&ROOT, inode, OpenMode::WRITE).await.unwrap().write(0, bytes.clone()).await.unwrap();
@@ -350,10 +350,10 @@ async fn a_reader_in_a_private_directory_does_not_depend_on_one_who_came_before(
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_written_into_a_private_directory_is_stored_although_its_writer_may_write_no_longer() {
+async fn what_was_written_into_a_delegated_directory_is_stored_although_its_writer_may_write_no_longer() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
-    let inode = private_file(&dfs, 0o602).await;
+    let inode = delegated_file(&dfs, 0o602).await;
     let stored = cluster.namenode.commits.write().await;
     let (writer, bytes) = (Caller { uid: 1000, gid: 1000, ..ROOT }, pattern(3, 5000));
     dfs.open(&writer, inode, OpenMode::WRITE).await.unwrap().write(0, bytes.clone()).await.unwrap();
@@ -367,7 +367,7 @@ async fn what_was_written_into_a_private_directory_is_stored_although_its_writer
 async fn an_open_that_could_not_be_proven_does_not_count_for_the_next_one() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
-    let inode = private_file(&dfs, 0o606).await;
+    let inode = delegated_file(&dfs, 0o606).await;
     let (writer, bytes) = (Caller { uid: 1000, gid: 1000, ..ROOT }, pattern(3, 5000));
     let set_mode = async |mode| {
         let set = SetAttr { mode: Some(mode), ..SetAttr::default() };
@@ -392,7 +392,7 @@ async fn an_open_that_could_not_be_proven_does_not_count_for_the_next_one() {
 async fn a_file_that_was_replaced_is_there_for_whoever_had_just_looked_it_up() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
-    let mut inode = private_file(&dfs, 0o644).await;
+    let mut inode = delegated_file(&dfs, 0o644).await;
     let own = dfs.resolve(&ROOT, "/own").await.unwrap().inode;
     let bytes = pattern(3, 5000);
     loop {
@@ -417,11 +417,11 @@ async fn a_file_that_was_replaced_is_there_for_whoever_had_just_looked_it_up() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn bytes_of_a_private_directory_outlast_namenodes_that_do_not_answer() {
+async fn bytes_of_a_delegated_directory_outlast_namenodes_that_do_not_answer() {
     let cluster = Cluster::start(3).await;
     let deadline = Duration::from_millis(200);
     let dfs = cluster.client_with(Options { op_deadline: deadline, ..behind() }).await;
-    let inode = private_file(&dfs, 0o644).await;
+    let inode = delegated_file(&dfs, 0o644).await;
     dfs.sync_names().await.unwrap();
     let file = dfs.open(&ROOT, inode, OpenMode::WRITE).await.unwrap();
     // This file allocates the chunk, so that only the grant is missing.
@@ -446,7 +446,7 @@ async fn bytes_of_a_private_directory_outlast_namenodes_that_do_not_answer() {
 async fn a_read_of_what_is_not_stored_yet_is_told() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(Options { atime: true, ..behind() }).await;
-    let inode = private_file(&dfs, 0o644).await;
+    let inode = delegated_file(&dfs, 0o644).await;
     let file = dfs.open(&ROOT, inode, OpenMode::READ_WRITE).await.unwrap();
     file.write(0, pattern(3, 5000)).await.unwrap();
     tokio::time::advance(Duration::from_millis(1)).await;

@@ -70,7 +70,7 @@ pub async fn move_replica(node: &Arc<Node>, chunk: ChunkId, class: Class) -> Opt
             Some(Outcome::Class { chunk, class, placed: true })
         }
         Ok(Moved::Needless) => Some(Outcome::Class { chunk, class, placed: true }),
-        Ok(Moved::NoRoom) => Some(Outcome::Class { chunk, class, placed: false }),
+        Ok(Moved::NoSpace) => Some(Outcome::Class { chunk, class, placed: false }),
         Ok(Moved::Damaged(reason)) => Some(Outcome::Bad { chunk, epoch: node.store.get(chunk)?.epoch, reason }),
         Ok(Moved::NotNow) => None,
         Err(error) => {

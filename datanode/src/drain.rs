@@ -58,7 +58,7 @@ async fn step(node: &Arc<Node>, told: &mut HashMap<ChunkId, Instant>) {
                 Err(error) => warn!(volume, %error, "cannot retire a drained volume"),
             }
         }
-        let mut no_room = false;
+        let mut no_space = false;
         for chunk in chunks {
             if let Some(replica) = node.store.get(chunk).filter(|replica| replica.state != State::Sealed) {
                 // The leader orders the deletion of a damaged replica. The writer of an open one continues in a new
@@ -66,7 +66,7 @@ async fn step(node: &Arc<Node>, told: &mut HashMap<ChunkId, Instant>) {
                 node.store.end_appends(chunk, replica.epoch);
                 continue;
             }
-            if no_room {
+            if no_space {
                 unwanted(node, chunk, told);
                 continue;
             }
@@ -76,8 +76,8 @@ async fn step(node: &Arc<Node>, told: &mut HashMap<ChunkId, Instant>) {
                     let bytes = node.store.get(chunk).map_or(0, |replica| u64::from(replica.len));
                     tokio::time::sleep(rest(bytes, BYTES_PER_S).saturating_sub(begun.elapsed())).await;
                 }
-                Ok(Moved::NoRoom) => {
-                    no_room = true;
+                Ok(Moved::NoSpace) => {
+                    no_space = true;
                     unwanted(node, chunk, told);
                 }
                 Ok(Moved::Damaged(reason)) => {

@@ -367,7 +367,7 @@ fn compose(node: &Node, group: GroupId, skew: Option<Skew>) -> (Heartbeat, u64) 
         now: clock::now(),
         skew,
         scrub: node.scrub.status(),
-        pace: node.store.pace(),
+        sync_latency: node.store.sync_latency(),
         rack: node.config.rack.clone(),
     };
     (heartbeat, carried)

@@ -3,7 +3,7 @@
 //! * `store`: chunk files, crash recovery and the table of replicas. It blocks, and does not use the network.
 //! * `serve`: the data plane, with reads and append streams.
 //! * `heartbeat`: reports the datanode's state to every namenode, and receives the leader's orders.
-//! * `orders`, `replicate`, `gather`: execute those orders. They read from other datanodes through `source`.
+//! * `orders`, `replicate`, `compaction`: execute those orders. They read from other datanodes through `source`.
 //! * `stripe`: parity, verification and rebuilding of erasure-coded stripes.
 //! * `scrub`, `upkeep`, `drain`, `compression`: background work, which `pacing` makes yield to clients.
 //!
@@ -13,12 +13,12 @@ mod activity;
 mod approvals;
 mod classes;
 mod clock;
+mod compaction;
 mod compression;
 mod config;
 mod confirmation;
 mod credentials;
 mod drain;
-mod gather;
 mod heartbeat;
 mod import;
 mod monitoring;

@@ -33,7 +33,7 @@ use crate::pacing::Clients;
 use crate::queues::Queues;
 use crate::reachability::PathChecks;
 use crate::scrub::Wish;
-use crate::serve::door::Door;
+use crate::serve::same_host::SameHostListener;
 use crate::store::Store;
 use crate::stripe::Prefetched;
 
@@ -79,7 +79,7 @@ pub struct Node {
     pub append_streams: Semaphore,
     pub append_spare: Arc<Semaphore>,
     /// Admits the clients on this machine to the Unix socket.
-    pub door: Door,
+    pub same_host: SameHostListener,
     /// The namenodes of all metadata groups, as far as they are known.
     pub namenodes: watch::Sender<Vec<NamenodeAddr>>,
     /// Becomes true when the volumes have been scanned.
@@ -139,7 +139,7 @@ impl Node {
             hedges: Default::default(),
             append_streams: Semaphore::new(APPEND_STREAMS_MAX),
             append_spare: Arc::new(Semaphore::new(APPEND_SPARE_BYTES)),
-            door: Door::new(),
+            same_host: SameHostListener::new(),
             scanned: watch::channel(false).0,
             leaving: CancellationToken::new(),
             leaders: Default::default(),

@@ -21,8 +21,8 @@ use tracing::{Instrument, debug, info, info_span, warn};
 use crate::node::Node;
 use crate::pacing::Pacer;
 use crate::scrub::{self, Speed};
-use crate::store::{Deleted, LeftNotes, StoreError, Verdict};
-use crate::{clock, gather, replicate, stripe};
+use crate::store::{Deleted, RecoveredRecords, StoreError, Verdict};
+use crate::{clock, compaction, replicate, stripe};
 
 /// The capacity of each queue: two full heartbeat replies (`limits::ORDERS_MAX`).
 const QUEUE_ORDERS: usize = 1024;
@@ -73,7 +73,7 @@ enum Kind {
     Verify,
     EndAppends,
     Scrub,
-    Gather,
+    Compact,
     EndJournal,
     CheckStripe,
     Move,
@@ -103,7 +103,7 @@ impl Orders {
     /// order.
     pub fn accept(&self, order: Order) {
         let key = key(&order);
-        let makes_replica = matches!(key.0, Kind::Copy | Kind::Gather);
+        let makes_replica = matches!(key.0, Kind::Copy | Kind::Compact);
         let mut accepted = self.accepted.lock();
         if makes_replica && accepted.contains_key(&(Kind::Delete, key.1)) || accepted.contains_key(&key) {
             return;
@@ -113,7 +113,7 @@ impl Orders {
         let queue = match key.0 {
             Kind::Seal | Kind::Delete | Kind::EndAppends | Kind::Scrub | Kind::EndJournal => &self.quick,
             Kind::Copy => &self.copies,
-            Kind::Gather | Kind::CheckStripe => &self.paced,
+            Kind::Compact | Kind::CheckStripe => &self.paced,
             Kind::Verify => &self.verifications,
             Kind::Move => &self.moves,
         };
@@ -174,12 +174,12 @@ fn key(order: &Order) -> (Kind, ChunkId) {
         Order::MoveToClass { chunk, .. } => (Kind::Move, *chunk),
         Order::Verify { chunk, .. } => (Kind::Verify, *chunk),
         Order::EndAppends { chunk, .. } => (Kind::EndAppends, *chunk),
-        Order::Encode { chunk, .. } => (Kind::Gather, *chunk),
+        Order::Encode { chunk, .. } => (Kind::Compact, *chunk),
         Order::CheckStripe { id, .. } => (Kind::CheckStripe, *id),
         Order::Rebuild { chunk, .. } => (Kind::Copy, *chunk),
         // A scrub applies to the whole datanode, so it has no chunk.
         Order::Scrub { .. } => (Kind::Scrub, ChunkId(0)),
-        Order::Gather { chunk, .. } => (Kind::Gather, *chunk),
+        Order::Compact { chunk, .. } => (Kind::Compact, *chunk),
         Order::EndJournal { chunk, .. } => (Kind::EndJournal, *chunk),
     }
 }
@@ -198,7 +198,7 @@ pub fn is_within(order: &Order, group: GroupId) -> bool {
         Order::Copy { chunk, capability, .. } | Order::CopyToClass { chunk, capability, .. } => {
             is_own(chunk) && is_own(&capability.chunk)
         }
-        Order::Gather { chunk, sources, .. } => is_own(chunk) && sources.iter().all(|source| is_own(&source.chunk)),
+        Order::Compact { chunk, sources, .. } => is_own(chunk) && sources.iter().all(|source| is_own(&source.chunk)),
         Order::Encode { chunk, stripe, .. }
         | Order::Rebuild { chunk, stripe, .. }
         | Order::CheckStripe { id: chunk, stripe } => {
@@ -292,9 +292,10 @@ async fn carry_out(node: &Arc<Node>, order: Order) {
             Some(replicate::copy(node, copy, Some(class)).await)
         }
         Order::MoveToClass { chunk, class, .. } => crate::classes::move_replica(node, chunk, class).await,
-        Order::Gather { chunk, epoch, pieces, sources } => {
-            Some(gather::gather(node, gather::GatherOrder { chunk, epoch, pieces, sources }, pacer(node, key)).await)
-        }
+        Order::Compact { chunk, epoch, pieces, sources } => Some(
+            compaction::compact(node, compaction::CompactionOrder { chunk, epoch, pieces, sources }, pacer(node, key))
+                .await,
+        ),
         Order::Encode { chunk, epoch, stripe } => {
             Some(Box::pin(stripe::encode(node, chunk, epoch, stripe, pacer(node, key))).await)
         }
@@ -362,22 +363,26 @@ async fn end_journal(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, version: u6
         (!store.may_be_offline(chunk)).then_some(left)
     });
     let left = left.await.unwrap_or_else(|error| Some(Err(error)))?;
-    let LeftNotes { notes, fault } = match left {
+    let RecoveredRecords { records, fault } = match left {
         Ok(left) => left,
         // A replica with a stale epoch stays stale, so retrying would not help.
         Err(error) if says_something(&error) || matches!(error, StoreError::StaleEpoch { .. }) => {
-            LeftNotes { notes: Vec::new(), fault: Some(error.to_string()) }
+            RecoveredRecords { records: Vec::new(), fault: Some(error.to_string()) }
         }
         Err(error) => {
             warn!(%error, "cannot close the journal");
             return None;
         }
     };
-    info!(records = notes.len(), ?fault, "journal closed");
-    if version < FIRST_RECORD || notes.is_empty() {
-        return Some(Outcome::JournalEnded { chunk, epoch, notes, fault });
+    info!(records = records.len(), ?fault, "journal closed");
+    if version < FIRST_RECORD || records.is_empty() {
+        return Some(Outcome::JournalEnded { chunk, epoch, records, fault });
     }
-    match node.store.blocking(move |store| store.read_records(chunk, epoch, LeftNotes { notes, fault })).await.flatten()
+    match node
+        .store
+        .blocking(move |store| store.read_records(chunk, epoch, RecoveredRecords { records, fault }))
+        .await
+        .flatten()
     {
         Ok(records) => node.outcomes.push_records(records),
         Err(error) => warn!(%error, "cannot read the journal's records"),
@@ -457,18 +462,18 @@ mod tests {
     async fn a_compaction_is_not_in_the_queue_of_repairs_and_its_pacing_ends_although_it_is_repeated() {
         let (orders, queues) = Orders::new();
         let (chunk, epoch) = (ChunkId(1), Epoch(2));
-        let gather = Order::Gather { chunk, epoch, pieces: Vec::new(), sources: Vec::new() };
-        orders.accept(gather.clone());
-        assert_eq!(orders.paced_for(key(&gather)), PACED_FOR);
+        let compaction = Order::Compact { chunk, epoch, pieces: Vec::new(), sources: Vec::new() };
+        orders.accept(compaction.clone());
+        assert_eq!(orders.paced_for(key(&compaction)), PACED_FOR);
         tokio::time::sleep(PACED_FOR).await;
-        orders.accept(gather.clone());
-        assert_eq!(orders.paced_for(key(&gather)), Duration::ZERO);
+        orders.accept(compaction.clone());
+        assert_eq!(orders.paced_for(key(&compaction)), Duration::ZERO);
         assert_eq!((queues.paced.len(), queues.copies.len()), (1, 0));
     }
 
     #[test]
     fn an_order_is_foreign_if_a_source_or_a_stripe_member_is() {
-        use dfs_proto::msg::node::GatherSource;
+        use dfs_proto::msg::node::CompactionSource;
         use dfs_proto::msg::stripes::{MemberAt, StripeLayout, StripeTicket};
 
         let (group, epoch, key) = (GroupId::new(1).unwrap(), Epoch(2), CapabilityKey { number: 1, secret: [0; 32] });
@@ -476,10 +481,10 @@ mod tests {
         for chunk in [own, ChunkId(1)] {
             let capability = Capability::sign(&key, chunk, Access::Read, NodeId(1), Timestamp::default());
             let members = [own, chunk].map(|chunk| MemberAt { chunk, epoch, len: 1, replicas: Vec::new() }).into();
-            let sources = vec![GatherSource { chunk, epoch, replicas: Vec::new(), capability }];
+            let sources = vec![CompactionSource { chunk, epoch, replicas: Vec::new(), capability }];
             let orders = [
                 Order::Seal { chunk, epoch, len: 0 },
-                Order::Gather { chunk: own, epoch, pieces: Vec::new(), sources },
+                Order::Compact { chunk: own, epoch, pieces: Vec::new(), sources },
                 Order::Encode {
                     chunk: own,
                     epoch,

@@ -7,12 +7,12 @@ mod admission;
 mod append;
 mod backlog;
 mod decode;
-pub mod door;
 mod downstream;
 mod intake;
 pub mod local;
 mod manage;
 mod read;
+pub mod same_host;
 mod trim;
 mod window;
 
@@ -107,7 +107,7 @@ impl DataService {
             }
             DataRequest::Local => {
                 // Admission grants no access: the capability is checked for each chunk.
-                let answer = node.door.admit(connection, Instant::now());
+                let answer = node.same_host.admit(connection, Instant::now());
                 let _ = tokio::time::timeout(REQUEST_DEADLINE, send.send(&answer)).await;
                 send.finish();
             }

@@ -30,9 +30,8 @@ pub mod fuzz;
 mod index;
 mod journal;
 mod labels;
-mod late;
+mod lazy_sync;
 mod local;
-mod pace;
 mod packed;
 mod put_back;
 mod read;
@@ -40,6 +39,7 @@ mod recover;
 mod register;
 mod scan;
 mod seal;
+mod sync_latency;
 mod trash;
 mod verify;
 mod volume;
@@ -54,10 +54,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use anyhow::{Context, bail};
 use dfs_proto::msg::data::{ReplicaState, ReplicaStatus};
 use dfs_proto::msg::groups::GroupId;
-use dfs_proto::msg::node::{Pace, ReplicaReport, ScrubStatus, VolumeStatus};
+use dfs_proto::msg::node::{ReplicaReport, ScrubStatus, SyncLatency, VolumeStatus};
 use dfs_proto::{ChunkId, ClusterId, Epoch};
 use dfs_rpc::encryption::Encryption;
-use dfs_rpc::{Home, HomeError};
+use dfs_rpc::{DataDir, DataDirError};
 use futures::TryFutureExt;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, MutexGuard, RwLock};
@@ -73,9 +73,9 @@ use copy::Copying;
 use descriptors::Descriptors;
 use frame_cache::FrameCache;
 use labels::Labels;
-use pace::PaceMeter;
 use put_back::Rejected;
 use register::{Found, Known, Register};
+use sync_latency::SyncLatencyMeter;
 pub use volume::is_on_system_disk;
 use volume::{Volume, sync_dir};
 
@@ -85,7 +85,7 @@ pub use chunks::{Replica, ShardView};
 pub use copy::Incoming;
 pub use error::StoreError;
 pub use format::State;
-pub use journal::LeftNotes;
+pub use journal::RecoveredRecords;
 pub use read::Reader;
 pub use seal::Deleted;
 pub use verify::{FileReport, Verdict, VerifyError, verify_file};
@@ -116,9 +116,9 @@ pub struct Store {
     /// Replicas found damaged since the start.
     damaged: AtomicU64,
     rejected: Rejected,
-    pace: PaceMeter,
+    sync_latency: SyncLatencyMeter,
     encryption: Encryption,
-    _home: Home,
+    _data_dir: DataDir,
     #[cfg(test)]
     faults: faults::Faults,
 }
@@ -139,7 +139,7 @@ impl Store {
     pub fn open(config: &Config) -> anyhow::Result<Store> {
         let encryption = config.encryption.clone();
         // The node's own directory holds no data of users, so it is not encrypted.
-        let home = open_home(config, &Encryption::default(), &config.data_dir)?;
+        let data_dir = open_data_dir(config, &Encryption::default(), &config.data_dir)?;
         let mut register = Register::load(&config.data_dir)?;
         for dir in config.volumes.iter().filter(|dir| register.known(dir).is_some_and(|known| known.retired)) {
             warn!(volume = %dir.display(), "this entry of `volumes` has no effect, because the volume was drained");
@@ -186,9 +186,9 @@ impl Store {
             scanned: AtomicBool::new(false),
             damaged: AtomicU64::new(0),
             rejected: Rejected::default(),
-            pace: PaceMeter::default(),
+            sync_latency: SyncLatencyMeter::default(),
             encryption,
-            _home: home,
+            _data_dir: data_dir,
             #[cfg(test)]
             faults: faults::Faults::default(),
         })
@@ -322,7 +322,7 @@ impl Store {
                 self.fail_volume(&volume, reason);
                 continue;
             }
-            let done = volume.refresh_room().and_then(|()| volume.empty_trash(trash_before_s));
+            let done = volume.refresh_space().and_then(|()| volume.empty_trash(trash_before_s));
             if let Err(error) = done.and_then(|_| self.compact_index(&volume)) {
                 warn!(volume = %volume.path().display(), %error, "volume maintenance failed");
             }
@@ -369,7 +369,7 @@ impl Store {
         let started = Instant::now();
         let synced = file.sync();
         let ended = Instant::now();
-        self.pace.note(ended - started, ended);
+        self.sync_latency.note(ended - started, ended);
         TOTALS.sync.record(ended - started);
         synced.map_err(|e| self.fault(volume, Access::Sync, e))
     }
@@ -382,8 +382,8 @@ impl Store {
     }
 
     /// The recent sync latency of the disks.
-    pub fn pace(&self) -> Pace {
-        self.pace.pace(Instant::now())
+    pub fn sync_latency(&self) -> SyncLatency {
+        self.sync_latency.sync_latency(Instant::now())
     }
 
     /// Runs a write. An error marks the volume as failed, unless the disk is only full.
@@ -439,15 +439,15 @@ pub fn forget_unused_default_volume(config: &Config) -> anyhow::Result<()> {
         return Ok(());
     }
     // A volume that is unmounted, locked or in use could hold data.
-    let open = |dir: &Path| Home::open(dir, config.identity());
-    let (Ok(_lock), Ok(home)) = (open(&config.data_dir), open(&dir)) else { return Ok(()) };
+    let open = |dir: &Path| DataDir::open(dir, config.identity());
+    let (Ok(_lock), Ok(data_dir)) = (open(&config.data_dir), open(&dir)) else { return Ok(()) };
     for name in ["chunks", "trash"] {
-        if encrypted::has_files(&home.contents().join(name))? {
+        if encrypted::has_files(&data_dir.contents().join(name))? {
             return Ok(());
         }
     }
     // The registered path can be one on the administrator's machine, so only the disk ID identifies the volume.
-    let (mut register, disk) = (Register::load(&config.data_dir)?, format!("{:016x}", home.disk()));
+    let (mut register, disk) = (Register::load(&config.data_dir)?, format!("{:016x}", data_dir.disk()));
     let unused = register.volumes().iter().find(|known| known.disk == disk && !known.added && !known.retired);
     if let Some(path) = unused.map(|known| known.path.clone()) {
         register.forget(&path)?;
@@ -484,20 +484,20 @@ fn open_volume(
         volume.set_locked(Some(error.to_string()));
         return Ok(volume);
     }
-    let home = match known {
-        Some(_) => match Home::open(&dir, config.identity()) {
-            Err(error @ HomeError::Empty(_)) => {
+    let data_dir = match known {
+        Some(_) => match DataDir::open(&dir, config.identity()) {
+            Err(error @ DataDirError::Empty(_)) => {
                 let reason = format!("{error}; the volume will be used again once it is mounted");
                 return Ok(Volume::absent(number, dir, reason));
             }
-            Err(error @ (HomeError::Io { .. } | HomeError::Damaged { .. })) => {
+            Err(error @ (DataDirError::Io { .. } | DataDirError::Damaged { .. })) => {
                 return Ok(Volume::failed(number, dir, error.to_string()));
             }
             other => other?,
         },
-        None => open_home(config, encryption, &dir)?,
+        None => open_data_dir(config, encryption, &dir)?,
     };
-    match register.found(&dir, home.disk()).context("cannot register the volume")? {
+    match register.found(&dir, data_dir.disk()).context("cannot register the volume")? {
         Found::Known(None) => {}
         Found::Known(Some(reason)) => return Ok(Volume::failed(number, dir, reason)),
         Found::Stranger => bail!("{} contains a different volume than the one registered for this path", dir.display()),
@@ -506,16 +506,16 @@ fn open_volume(
     if register.known(&dir).is_some_and(|known| known.mounted != mounted) {
         register.change(&dir, |known| known.mounted = mounted).context("cannot register the volume")?;
     }
-    Ok(encrypted::encrypt_if_empty(encryption, home, config.identity())
-        .and_then(|home| Volume::open(number, home, config.reserve_bytes))
+    Ok(encrypted::encrypt_if_empty(encryption, data_dir, config.identity())
+        .and_then(|data_dir| Volume::open(number, data_dir, config.reserve_bytes))
         .unwrap_or_else(|error| Volume::failed(number, dir, format!("initialization failed: {error}"))))
 }
 
 /// Opens a directory of this datanode, or creates it if that is allowed.
-fn open_home(config: &Config, encryption: &Encryption, dir: &Path) -> anyhow::Result<Home> {
+fn open_data_dir(config: &Config, encryption: &Encryption, dir: &Path) -> anyhow::Result<DataDir> {
     if config.must_exist {
         encryption.unlock(dir)?;
-        return Ok(Home::open(dir, config.identity())?);
+        return Ok(DataDir::open(dir, config.identity())?);
     }
     Ok(encryption.prepare(dir)?.create_or_open(dir, config.identity())?)
 }

@@ -17,7 +17,7 @@ use dfs_proto::msg::stripes::StripeTicket;
 use dfs_proto::{ChunkId, Epoch, FrameHeader};
 use tracing::info;
 
-use crate::gather::short_hash;
+use crate::compaction::short_hash;
 use crate::monitoring::events;
 use crate::node::Node;
 use crate::pacing::Pacer;

@@ -1,12 +1,12 @@
 //! Tests whole datanodes in one process, over real QUIC on loopback, with a scripted namenode.
 
-mod gather;
-mod near;
+mod compaction;
 pub mod overlap;
 mod pacing;
 mod previous_release;
 mod ranges;
 mod rig;
+mod same_host;
 mod stripes;
 
 use std::time::Duration;
@@ -60,7 +60,7 @@ async fn nobody_waits_for_the_disk_of_a_late_node_and_its_replica_is_sealed_like
     let frames = frames(CHUNK, &[FRAME_MAX, 100]);
     let len = frames.last().unwrap().0.end();
     let capability = rig.capability(CHUNK, Access::Append);
-    let mut stream = rig.append_late(CHUNK, rig.replicas(&[1, 2, 3]), capability, 1).await;
+    let mut stream = rig.append_lazily(CHUNK, rig.replicas(&[1, 2, 3]), capability, 1).await;
     assert_eq!(stream.event().await, AppendEvent::Ready);
     stream.send_frames(&frames).await;
     stream.send_sync().await;

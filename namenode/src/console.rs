@@ -126,7 +126,7 @@ fn unexpected() -> WireError {
 
 impl Local {
     async fn call(&self, node: NodeId, request: AdminRequest, deadline: Duration) -> Result<AdminReply, WireError> {
-        let member = self.namenode.consensus.standing().members.remove(&node.0);
+        let member = self.namenode.consensus.raft_status().members.remove(&node.0);
         let member = self.namenode.process.config.peer(node.0).or(member);
         let member = member.ok_or_else(|| WireError::new(ErrorKind::NotFound, "that namenode has been removed"))?;
         self.call_at((node, member.addr), request, deadline).await

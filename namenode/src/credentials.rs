@@ -159,6 +159,6 @@ impl Namenode {
 
     /// Older versions accepted the revocation of a member's ID without effect. It must not split the group now.
     pub fn is_revoked_node(&self, id: NodeId) -> bool {
-        self.process.credentials.is_revoked(id) && !self.consensus.standing().members.contains_key(&id.0)
+        self.process.credentials.is_revoked(id) && !self.consensus.raft_status().members.contains_key(&id.0)
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::state::rows;
 use dfs_proto::{ErrorKind, NodeId, WireError};
 use parking_lot::Mutex;
@@ -128,7 +128,7 @@ async fn run(namenode: &Arc<Namenode>, change: &Change, lacks: &AtomicU64) -> Re
     }
     if let Some((id, member)) = steps.learn {
         let said = namenode.consensus.contact(id, &member).await?;
-        if said.initialized && !namenode.consensus.standing().members.contains_key(&id) {
+        if said.initialized && !namenode.consensus.raft_status().members.contains_key(&id) {
             let text =
                 format!("namenode {id} already has data; a new namenode must start with an empty data directory");
             return Err(WireError::new(ErrorKind::InvalidArgument, text));
@@ -136,7 +136,7 @@ async fn run(namenode: &Arc<Namenode>, change: &Change, lacks: &AtomicU64) -> Re
         if namenode.is_finalized() {
             crate::server::upgrade::require_current(namenode, id)?;
         }
-        namenode.propose(Body::AdmitNamenode { node: NodeId(id), disk: said.disk }).await?;
+        namenode.propose(Command::AdmitNamenode { node: NodeId(id), disk: said.disk }).await?;
         namenode.consensus.teach(id, member, |entries| lacks.store(entries, Ordering::Relaxed)).await?;
         lacks.store(0, Ordering::Relaxed);
     }
@@ -150,7 +150,7 @@ async fn run(namenode: &Arc<Namenode>, change: &Change, lacks: &AtomicU64) -> Re
         namenode.consensus.forget(node).await?;
     }
     if let Some(node) = steps.retire {
-        namenode.propose(Body::RetireNamenode { node: NodeId(node) }).await?;
+        namenode.propose(Command::RetireNamenode { node: NodeId(node) }).await?;
     }
     namenode.consensus.forget_strangers();
     Ok(())
@@ -158,16 +158,16 @@ async fn run(namenode: &Arc<Namenode>, change: &Change, lacks: &AtomicU64) -> Re
 
 fn steps(namenode: &Arc<Namenode>, change: &Change) -> Result<Steps, WireError> {
     let used = used(namenode)?;
-    let standing = namenode.consensus.standing();
+    let raft_status = namenode.consensus.raft_status();
     let reachable = |id| namenode.consensus.reachable(id);
-    plan(change, &Picture { standing: &standing, used: &used, reachable: &reachable })
+    plan(change, &Picture { raft_status: &raft_status, used: &used, reachable: &reachable })
 }
 
 /// Every namenode ID that was ever used, and whether it is retired.
 pub fn used(namenode: &Namenode) -> Result<BTreeMap<u64, bool>, WireError> {
     let ids = namenode.read(rows::namenode_ids)?;
     let mut used: BTreeMap<u64, bool> = ids.0.iter().map(|row| (row.node.0, row.retired)).collect();
-    for id in namenode.consensus.standing().members.keys() {
+    for id in namenode.consensus.raft_status().members.keys() {
         used.entry(*id).or_insert(false);
     }
     Ok(used)
@@ -176,10 +176,10 @@ pub fn used(namenode: &Namenode) -> Result<BTreeMap<u64, bool>, WireError> {
 /// Has the members' states compared periodically, unless nothing was applied since the last comparison.
 async fn check_state(namenode: &Arc<Namenode>) -> Result<(), WireError> {
     let last = namenode.state.checks().last().map_or(0, |(index, _)| *index);
-    if namenode.consensus.standing().applied_index == last || !namenode.changes.is_due() {
+    if namenode.consensus.raft_status().applied_index == last || !namenode.changes.is_due() {
         return Ok(());
     }
-    namenode.propose(Body::CheckState).await.map(|_| ())
+    namenode.propose(Command::CheckState).await.map(|_| ())
 }
 
 /// The leader's upkeep of the group. It completes a joint configuration that an earlier leader left, and records the
@@ -188,28 +188,28 @@ pub async fn tend(namenode: &Arc<Namenode>) -> Result<(), WireError> {
     if namenode.leading().is_err() || namenode.changes.words().is_some() {
         return Ok(());
     }
-    let standing = namenode.consensus.standing();
-    if let [_, .., last] = &standing.voters[..] {
+    let raft_status = namenode.consensus.raft_status();
+    if let [_, .., last] = &raft_status.voters[..] {
         let last: BTreeSet<u64> = last.clone();
         info!(voters = ?last, "completing an interrupted membership change");
         return namenode.consensus.set_voters(last).await;
     }
     let ids = namenode.read(rows::namenode_ids)?;
     let unknown: Vec<u64> =
-        standing.members.keys().copied().filter(|id| !ids.0.iter().any(|row| row.node == NodeId(*id))).collect();
+        raft_status.members.keys().copied().filter(|id| !ids.0.iter().any(|row| row.node == NodeId(*id))).collect();
     if !unknown.is_empty() {
         // An older release sends no presence, and could not read these commands.
         let said: BTreeMap<_, _> =
-            standing.members.keys().filter_map(|id| Some((*id, namenode.consensus.presence(*id)?.disk))).collect();
-        if said.len() < standing.members.len() {
+            raft_status.members.keys().filter_map(|id| Some((*id, namenode.consensus.presence(*id)?.disk))).collect();
+        if said.len() < raft_status.members.len() {
             return Ok(());
         }
         for id in unknown {
-            namenode.propose(Body::AdmitNamenode { node: NodeId(id), disk: said[&id] }).await?;
+            namenode.propose(Command::AdmitNamenode { node: NodeId(id), disk: said[&id] }).await?;
         }
     }
     check_state(namenode).await?;
-    for (id, member) in &standing.members {
+    for (id, member) in &raft_status.members {
         let Some(said) = namenode.consensus.presence(*id) else { continue };
         let reachable = !said.member.addr.ip().is_unspecified()
             && said.member.raft_addr.is_some_and(|addr| !addr.ip().is_unspecified());

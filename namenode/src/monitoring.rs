@@ -35,8 +35,8 @@ impl Probe for Monitor {
             Some(leader) if namenode.consensus.reachable(leader) => {}
             _ => return Err("this namenode has no contact with a leader".to_owned()),
         }
-        let standing = namenode.consensus.standing();
-        match standing.last_log_index.saturating_sub(standing.applied_index) {
+        let raft_status = namenode.consensus.raft_status();
+        match raft_status.last_log_index.saturating_sub(raft_status.applied_index) {
             0..=UNAPPLIED_MAX => Ok(()),
             entries => Err(format!("{entries} log entries are not applied yet")),
         }
@@ -89,23 +89,23 @@ async fn groups(namenode: &Namenode, sample: &Sample) {
 }
 
 fn raft(namenode: &Namenode, sample: &Sample) {
-    let standing = namenode.consensus.standing();
-    sample.level("dfs_raft_term", "The current Raft term.", standing.term);
-    sample.level("dfs_raft_last_log_index", "Index of the last entry in the log.", standing.last_log_index);
-    sample.level("dfs_raft_applied_index", "Index of the last entry applied to the state.", standing.applied_index);
-    sample.level("dfs_raft_snapshot_index", "Index of the last Raft snapshot.", standing.snapshot_index);
+    let raft_status = namenode.consensus.raft_status();
+    sample.level("dfs_raft_term", "The current Raft term.", raft_status.term);
+    sample.level("dfs_raft_last_log_index", "Index of the last entry in the log.", raft_status.last_log_index);
+    sample.level("dfs_raft_applied_index", "Index of the last entry applied to the state.", raft_status.applied_index);
+    sample.level("dfs_raft_snapshot_index", "Index of the last Raft snapshot.", raft_status.snapshot_index);
     let queued = (namenode.consensus.queued_proposals() + namenode.queues.waiting_changes()) as u64;
     sample.level("dfs_raft_queued_proposals", "Changes that wait for a log entry.", queued);
-    let voters = standing.voters.last().cloned().unwrap_or_default();
-    let reachable = voters.iter().filter(|node| **node == standing.node || namenode.consensus.reachable(**node));
+    let voters = raft_status.voters.last().cloned().unwrap_or_default();
+    let reachable = voters.iter().filter(|node| **node == raft_status.node || namenode.consensus.reachable(**node));
     sample.level("dfs_raft_voters", "Voting namenodes.", voters.len() as u64);
     sample.level(
         "dfs_raft_reachable_voters",
         "Voters that this namenode reaches, itself included.",
         reachable.count() as u64,
     );
-    for (node, matched) in standing.matched.iter().filter(|(node, _)| **node != standing.node) {
-        let lag = standing.last_log_index.saturating_sub(*matched) as f64;
+    for (node, matched) in raft_status.matched.iter().filter(|(node, _)| **node != raft_status.node) {
+        let lag = raft_status.last_log_index.saturating_sub(*matched) as f64;
         let help = "Entries of the leader's log that a follower has not confirmed.";
         sample.gauge("dfs_raft_follower_lag_entries", help, &[("follower", &node.to_string())], lag);
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use dfs_meta::machine::transactions::is_client_change;
 use dfs_meta::state::rows::{self, NodeDigestRow};
-use dfs_meta::{Body, Fault, Outcome, Reply, View};
+use dfs_meta::{Command, Fault, Outcome, Reply, View};
 use dfs_planner::repair::Survey;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::{ClusterId, ErrorKind, NodeId, WireError, release};
@@ -24,7 +24,8 @@ use crate::activity::Accounts;
 use crate::console::clients::CutOffs;
 use crate::group::Changes;
 use crate::leader::{
-    CompactionHints, Encodings, Identities, Nodes, Opens, Recalls, Reign, Sessions, Snapshots, TermState, Watches,
+    CacheRegistry, CompactionHints, Encodings, Identities, LeaderTerm, Nodes, Opens, Recalls, Sessions, Snapshots,
+    TermState,
 };
 use crate::process::Process;
 use crate::raft::{Consensus, Kept};
@@ -50,10 +51,10 @@ pub struct Namenode {
     pub cluster: ClusterId,
     pub consensus: Consensus,
     pub state: Arc<StateStore>,
-    pub reign: Reign,
+    pub leader_term: LeaderTerm,
     pub term: TermState,
     pub sessions: Sessions,
-    pub watches: Arc<Watches>,
+    pub cache_registry: Arc<CacheRegistry>,
     pub nodes: Nodes,
     pub identities: Identities,
     pub datanode_releases: DatanodeReleases,
@@ -112,7 +113,7 @@ impl Namenode {
         cluster: ClusterId,
         consensus: Consensus,
         state: Arc<StateStore>,
-        watches: Arc<Watches>,
+        cache_registry: Arc<CacheRegistry>,
         groups: Groups,
     ) -> Self {
         let nodes = Nodes::new(process.config.timers.patience(), Instant::now());
@@ -121,10 +122,10 @@ impl Namenode {
             cluster,
             consensus,
             state,
-            reign: Reign::default(),
+            leader_term: LeaderTerm::default(),
             term: TermState::default(),
             sessions: Sessions::default(),
-            watches,
+            cache_registry,
             nodes,
             identities: Identities::default(),
             datanode_releases: DatanodeReleases::default(),
@@ -160,7 +161,7 @@ impl Namenode {
     /// # Errors
     /// `NotLeader` or, shortly after an election, `Unavailable`.
     pub fn leading(&self) -> Result<u64, WireError> {
-        self.reign.require(self.process.config.node, self.consensus.leader())
+        self.leader_term.require(self.process.config.node, self.consensus.leader())
     }
 
     /// Whether the cluster was restored or recovered, and has not left safe mode. Only a leader may ask.
@@ -169,7 +170,7 @@ impl Namenode {
             return false;
         }
         // Until a namenode leads, it can still receive a restored state, or have the entry of a recovery to apply.
-        let is_current = self.reign.term().is_some();
+        let is_current = self.leader_term.term().is_some();
         let is_off = matches!(self.read(rows::safe_mode), Ok(None));
         self.safe_mode_is_off.fetch_or(is_off && is_current, Ordering::Relaxed);
         !is_off
@@ -234,33 +235,33 @@ impl Namenode {
     /// The rest of the leader lease from `now`. During it, this namenode is certain to lead, and its rows include every
     /// acknowledged change.
     pub fn lease(&self, now: Moment) -> Duration {
-        self.reign.term().map_or(Duration::ZERO, |term| self.consensus.lease(term, now))
+        self.leader_term.term().map_or(Duration::ZERO, |term| self.consensus.lease(term, now))
     }
 
     /// Called for each heartbeat and each request of a session. Without a majority this namenode can renew no session,
     /// so the session leases must stop running.
-    pub fn note_contact(&self) {
+    pub fn record_contact(&self) {
         if !self.lease(Moment::now()).is_zero() {
-            self.sessions.note_contact(Instant::now());
+            self.sessions.record_contact(Instant::now());
         }
     }
 
     /// Replicates a command and returns its reply. A refusal by the state machine is returned as an error.
-    pub async fn propose(&self, body: Body) -> Result<Reply, WireError> {
-        self.propose_keeping(body, None).await
+    pub async fn propose(&self, command: Command) -> Result<Reply, WireError> {
+        self.propose_keeping(command, None).await
     }
 
     /// As `propose`. `kept` is dropped only when the command is applied or can no longer be applied in this term, even
     /// if the caller has stopped waiting.
-    pub async fn propose_keeping(&self, body: Body, kept: Option<Kept>) -> Result<Reply, WireError> {
+    pub async fn propose_keeping(&self, command: Command, kept: Option<Kept>) -> Result<Reply, WireError> {
         // Before genesis, all members are known to run this release.
         if !self.is_finalized()
-            && let Some(variant) = release::new_variant(&body)
+            && let Some(variant) = release::new_variant(&command)
             && self.read(rows::config)?.is_some()
         {
             return Err(variant.refusal());
         }
-        if let Some(end) = self.transactions.pause.end().filter(|_| is_client_change(&body)) {
+        if let Some(end) = self.transactions.pause.end().filter(|_| is_client_change(&command)) {
             let term = self.leading()?;
             Box::pin(self.transactions.pause.wait(end)).await;
             // The command may depend on the soft state of that term.
@@ -268,7 +269,7 @@ impl Namenode {
                 return Err(WireError::new(ErrorKind::Unavailable, "the leader has changed"));
             }
         }
-        let outcome: Outcome = self.consensus.propose(body, kept).await?;
+        let outcome: Outcome = self.consensus.propose(command, kept).await?;
         outcome
     }
 

@@ -6,7 +6,7 @@
 
 use anyhow::{Context, ensure};
 use dfs_proto::{NodeId, PeerIdentity, Role, Timestamp};
-use dfs_rpc::{Home, Tls};
+use dfs_rpc::{DataDir, Tls};
 
 use crate::config::Config;
 use crate::raft;
@@ -28,8 +28,8 @@ pub struct Left {
 /// If the namenode is running, if its directory is damaged or belongs to another node, or if it has never been in a
 /// group.
 pub fn look(config: &Config) -> anyhow::Result<Left> {
-    let home = own_folder(config)?;
-    let raft::Left { others, last_index, applied_at } = raft::look(config.node, &home.contents())?;
+    let data_dir = own_folder(config)?;
+    let raft::Left { others, last_index, applied_at } = raft::look(config.node, &data_dir.contents())?;
     let name = |(id, member): (u64, raft::Member)| match member.name.is_empty() {
         true => format!("namenode {id}"),
         false => member.name,
@@ -43,20 +43,20 @@ pub fn look(config: &Config) -> anyhow::Result<Left> {
 /// # Errors
 /// As `look`.
 pub fn recover(config: &Config) -> anyhow::Result<()> {
-    let home = own_folder(config)?;
-    raft::go_alone(config.node, &config.member(), &home.contents())?;
+    let data_dir = own_folder(config)?;
+    raft::go_alone(config.node, &config.member(), &data_dir.contents())?;
     Ok(())
 }
 
 /// Unlocks and opens the data directory, or creates it, encrypted if the configuration says so.
-pub fn create_or_open_directory(config: &Config, me: PeerIdentity) -> anyhow::Result<Home> {
+pub fn create_or_open_directory(config: &Config, me: PeerIdentity) -> anyhow::Result<DataDir> {
     let prepared = config.encryption.prepare(&config.data_dir)?;
     prepared.create_or_open(&config.data_dir, me).context("cannot use the data directory")
 }
 
 /// Opens and locks the data directory. Fails if a running namenode holds the lock.
-pub fn own_folder(config: &Config) -> anyhow::Result<Home> {
-    Home::open(&config.data_dir, own_identity(config)?).context("cannot use the data directory")
+pub fn own_folder(config: &Config) -> anyhow::Result<DataDir> {
+    DataDir::open(&config.data_dir, own_identity(config)?).context("cannot use the data directory")
 }
 
 /// The identity in the namenode's certificate, if it matches the configuration.

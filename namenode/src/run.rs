@@ -23,7 +23,7 @@ use crate::config::{Config, Timers};
 use crate::cores::Restricted;
 use crate::credentials::RaftGuard;
 use crate::fail_stop::FailStop;
-use crate::leader::Watches;
+use crate::leader::CacheRegistry;
 use crate::namenode::Namenode;
 use crate::process::Process;
 use crate::raft::{Consensus, Links, Options, RaftServer};
@@ -79,9 +79,9 @@ async fn live(
         "the certificate belongs to cluster {}; check `cluster` and `tls` in the configuration",
         me.cluster
     );
-    let home = create_or_open_directory(&config, me)?;
-    duplicates::require_unmarked(home.path()).map_err(anyhow::Error::msg)?;
-    let config = Config { data_dir: home.contents(), ..config };
+    let data_dir = create_or_open_directory(&config, me)?;
+    duplicates::require_unmarked(data_dir.path()).map_err(anyhow::Error::msg)?;
+    let config = Config { data_dir: data_dir.contents(), ..config };
     let meta = Endpoint::server(&config.network, &tls, config.listen, &[Plane::Meta])?;
     let raft = Endpoint::server(&config.network, &tls, config.raft_listen, &[Plane::Raft])?;
     let listener = Listener::of_node(&config.monitoring, config.listen)?;
@@ -89,7 +89,8 @@ async fn live(
     let background = Background::start(&config.network).context("cannot start the background threads")?;
     let fail = FailStop::default();
     let tasks = CancellationToken::new();
-    let built = build(config.clone(), home.disk(), &raft, Groups::new(Pool::new(meta.clone())), &fail, &tasks).await;
+    let built =
+        build(config.clone(), data_dir.disk(), &raft, Groups::new(Pool::new(meta.clone())), &fail, &tasks).await;
     let (namenode, raft_server, events) = built.map_err(|error| {
         let (folder, name) = (config.data_dir.display(), &config.name);
         // A full disk, or rows from a newer program, are no reason to replace the namenode.
@@ -128,8 +129,8 @@ async fn live(
         reason = fail.failed() => Some(reason),
     };
     let refusal = namenode.consensus.claims().own_refusal.get();
-    let failure = refusal.map(|refusal| duplicates::mark(home.path(), refusal)).or(failure);
-    if failure.is_none() && namenode.consensus.standing().leads() {
+    let failure = refusal.map(|refusal| duplicates::mark(data_dir.path(), refusal)).or(failure);
+    if failure.is_none() && namenode.consensus.raft_status().leads() {
         // A transfer is faster than the followers' election timeout. If it fails, they wait for that timeout.
         if let Err(error) = namenode.consensus.hand_over(None).await {
             info!(%error, "stopping without transferring leadership");
@@ -140,7 +141,7 @@ async fn live(
     }
     stop(&namenode, &tasks, servers, workers, [meta, raft]).await;
     // The folder stays locked until nothing uses it any more.
-    drop((background, namenode, home));
+    drop((background, namenode, data_dir));
     match failure.or_else(|| fail.reason()) {
         Some(reason) => bail!("{reason}"),
         None => Ok(()),
@@ -174,13 +175,14 @@ async fn build(
     let configured = config.peers.iter().map(|peer| (peer.id, peer.raft_addr)).collect();
     let links = Links::start(endpoint, config.node, configured, tasks);
     let (hints, events) = mpsc::channel(EVENTS);
-    let watches = Arc::new(Watches::default());
+    let cache_registry = Arc::new(CacheRegistry::default());
     let options = options(&config, disk);
     let (consensus, raft_server) =
-        Consensus::start(options, &config.data_dir, state.clone(), links, hints, watches.clone(), fail.clone()).await?;
+        Consensus::start(options, &config.data_dir, state.clone(), links, hints, cache_registry.clone(), fail.clone())
+            .await?;
     let checker = Endpoint::server(&config.network, endpoint.tls(), (config.listen.ip(), 0).into(), &[])?;
     let process = Arc::new(Process::new(config, checker, fail.clone()));
-    let namenode = Namenode::new(process, endpoint.tls().identity().cluster, consensus, state, watches, groups);
+    let namenode = Namenode::new(process, endpoint.tls().identity().cluster, consensus, state, cache_registry, groups);
     namenode.follow_revocations()?;
     namenode.follow_confirmed_keys()?;
     Ok((Arc::new(namenode), raft_server, events))
@@ -212,7 +214,7 @@ async fn stop(
     info!("namenode stopping");
     // 1. Accept nothing new. Workers end after their current step, and requests get time to finish.
     tasks.cancel();
-    namenode.watches.break_streams();
+    namenode.cache_registry.break_streams();
     namenode.term.tokens.break_streams();
     namenode.term.orders.stop();
     namenode.consensus.exports.clear();

@@ -7,6 +7,7 @@
 mod accesses;
 pub mod activity;
 pub mod admin;
+pub mod admin_states;
 mod adoption;
 mod audit;
 mod backups;
@@ -21,7 +22,6 @@ mod delegations;
 mod describe;
 mod diagnose;
 mod dispatch;
-pub mod duties;
 mod eviction;
 mod forming;
 pub mod group;
@@ -112,7 +112,7 @@ impl Server {
         let mut audited = audit::Pending::of(&self.namenode, &request, &about);
         let reply = async {
             self.admit(connection, &request, &about)?;
-            if envelope.accepts_partial_lease && !matches!(request, MetaRequest::WatchedQuery { .. }) {
+            if envelope.accepts_partial_lease && !matches!(request, MetaRequest::CachingQuery { .. }) {
                 return Err(WireError::new(ErrorKind::Malformed, "only a watched query can accept a partial lease"));
             }
             if let Some(qualifier) = &envelope.qualifier {
@@ -174,7 +174,7 @@ impl Handler for Server {
         };
         let stream = match request {
             MetaRequest::TokenStream { session } => Some(Stream::Tokens(session)),
-            MetaRequest::WatchStream { session } => Some(Stream::Watch(session)),
+            MetaRequest::OpenCacheStream { session } => Some(Stream::Watch(session)),
             _ => None,
         };
         let reply = self.answer(connection, &mut send, request, envelope, id).await;

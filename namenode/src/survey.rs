@@ -32,13 +32,13 @@ pub fn step<T>(
     then: impl FnOnce(&mut Survey, &mut Examiner<'_>, &Scene<'_>) -> Result<T, Fault>,
 ) -> Result<Option<T>, WireError> {
     let mut survey = namenode.survey.lock();
-    namenode.term.board.step_begins();
+    namenode.term.repair_state.step_begins();
     let roster = namenode.roster()?;
     if namenode.read(rows::config)?.is_none() || !namenode.nodes.have_had_their_say(&roster.ids, Instant::now()) {
         return Ok(None);
     }
     let stepped = namenode.state.read_with_changes(|view, changes| {
-        let nodes = namenode.nodes.for_repair(&roster.ids, &roster.duties, Instant::now());
+        let nodes = namenode.nodes.for_repair(&roster.ids, &roster.admin_states, Instant::now());
         let policy = policy(namenode, view)?;
         let live = nodes.iter().filter(|node| node.liveness == Liveness::Live).map(|node| node.node).collect();
         let (stripes, agreement) = (rows::stripe_counts(view)?, namenode.agreement(view));
@@ -47,7 +47,7 @@ pub fn step<T>(
         let mut annotator = Annotator { namenode, view, roster: &roster, live, unconfirmed, has_stripes, agreement };
         let mut annotate = |chunk: &mut ChunkView| annotator.annotate(chunk);
         let mut examiner = Examiner::new(view, &nodes, &policy, &mut annotate);
-        survey.step(&mut examiner, changes, &roster.duties, namenode.term.board.troubles())?;
+        survey.step(&mut examiner, changes, &roster.admin_states, namenode.term.repair_state.troubles())?;
         then(&mut survey, &mut examiner, &Scene { view, roster: &roster, nodes: &nodes, policy: &policy })
     });
     stepped.map(Some).map_err(|fault| namenode.faulted(&fault))
@@ -73,12 +73,13 @@ struct Annotator<'a> {
 
 impl Annotator<'_> {
     fn annotate(&mut self, chunk: &mut ChunkView) -> Result<(), Fault> {
-        self.namenode.term.board.annotate(chunk);
-        chunk.mark_leaving(&self.roster.duties, &|node| self.live.contains(&node));
-        let board = &self.namenode.term.board;
-        let known = Known { live: &|node| self.live.contains(&node), bad: &|chunk, node| board.is_bad(chunk, node) };
+        self.namenode.term.repair_state.annotate(chunk);
+        chunk.mark_leaving(&self.roster.admin_states, &|node| self.live.contains(&node));
+        let repair_state = &self.namenode.term.repair_state;
+        let known =
+            Known { live: &|node| self.live.contains(&node), bad: &|chunk, node| repair_state.is_bad(chunk, node) };
         if self.has_stripes {
-            chunk.stripe = Siblings::load(self.view, chunk.chunk, known, &|member| board.arriving(member))?;
+            chunk.stripe = Siblings::load(self.view, chunk.chunk, known, &|member| repair_state.arriving(member))?;
         }
         // A lost replica counts until its shard has been compared, so it must not justify dropping another.
         if chunk.replicas.len() > usize::from(chunk.target) {
@@ -88,7 +89,7 @@ impl Annotator<'_> {
                     doubtful.push(*node);
                 }
             }
-            self.namenode.term.board.doubt(chunk, &|node| doubtful.contains(&node));
+            self.namenode.term.repair_state.doubt(chunk, &|node| doubtful.contains(&node));
             for node in chunk.replicas.iter().filter(|node| self.unconfirmed.contains(node) && self.live.contains(node))
             {
                 if !chunk.unproven.contains(node) {

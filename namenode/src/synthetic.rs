@@ -29,9 +29,9 @@ const LEN: u64 = CHUNK_MAX as u64;
 /// # Errors
 /// If the namenode is running or has peers, if the cluster has ever had a chunk, or if it has no file.
 pub fn synthesize(config: &Config, holders: &[[u32; 3]]) -> anyhow::Result<()> {
-    let home = own_folder(config)?;
+    let data_dir = own_folder(config)?;
     ensure!(config.peers.iter().all(|peer| peer.id == config.node), "the cluster must have only one namenode");
-    let state = StateStore::open(&home.contents().join("state"))?;
+    let state = StateStore::open(&data_dir.contents().join("state"))?;
     let mut totals = state.read(rows::totals)?;
     ensure!(totals.next_chunk == ChunkId(1), "the cluster has stored data; use a new one");
     let mut files = Vec::new();

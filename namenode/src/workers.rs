@@ -3,11 +3,11 @@
 //! Each worker is a timed loop around one step. The leader's steps do nothing on a follower, and no work is lost if the
 //! leader changes between two steps.
 
+mod admin_state;
 pub(crate) mod backups;
 mod classes;
 mod compaction;
 mod driver;
-mod duty;
 mod group;
 mod groups;
 mod hints;
@@ -15,6 +15,7 @@ mod history;
 mod journals;
 mod keys;
 mod knock;
+mod leader_term;
 mod leased_journals;
 mod lifecycle;
 mod lock_clock;
@@ -24,14 +25,13 @@ mod peer_space;
 mod quotas;
 mod reachability;
 mod reclaim;
-mod reign;
 mod removal;
 mod repair;
 mod returned;
-mod room;
 mod scopes;
 mod sessions;
 mod snapshots;
+mod space;
 mod stripes;
 mod transactions;
 mod trash;
@@ -69,7 +69,7 @@ pub fn start(
     shutdown: &CancellationToken,
 ) -> JoinSet<()> {
     let mut workers = JoinSet::new();
-    workers.spawn(reign::run(namenode.clone(), shutdown.clone()));
+    workers.spawn(leader_term::run(namenode.clone(), shutdown.clone()));
     workers.spawn(hints::run(namenode.clone(), events, shutdown.clone()));
     workers.spawn(sessions::run(namenode.clone(), shutdown.clone()));
     workers.spawn(driver::run::<leased_journals::Revoke>(namenode.clone(), shutdown.clone()));
@@ -79,7 +79,7 @@ pub fn start(
     workers.spawn_on(repair::run(namenode.clone(), shutdown.clone()), background);
     workers.spawn_on(compaction::run(namenode.clone(), shutdown.clone()), background);
     workers.spawn_on(stripes::run(namenode.clone(), shutdown.clone()), background);
-    workers.spawn_on(driver::run::<duty::AdminStates>(namenode.clone(), shutdown.clone()), background);
+    workers.spawn_on(driver::run::<admin_state::AdminStates>(namenode.clone(), shutdown.clone()), background);
     workers.spawn_on(driver::run::<losses::LostChunks>(namenode.clone(), shutdown.clone()), background);
     workers.spawn_on(driver::run::<returned::ReturnedReplicas>(namenode.clone(), shutdown.clone()), background);
     workers.spawn_on(driver::run::<classes::Classes>(namenode.clone(), shutdown.clone()), background);
@@ -100,7 +100,7 @@ pub fn start(
     workers.spawn(driver::run::<groups::SharedState>(namenode.clone(), shutdown.clone()));
     workers.spawn(driver::run::<transactions::Outcomes>(namenode.clone(), shutdown.clone()));
     workers.spawn(driver::run::<peer_space::PeerSpace>(namenode.clone(), shutdown.clone()));
-    workers.spawn(room::run(namenode.clone(), shutdown.clone()));
+    workers.spawn(space::run(namenode.clone(), shutdown.clone()));
     workers.spawn(driver::run::<keys::Keys>(namenode.clone(), shutdown.clone()));
     workers.spawn(driver::run::<scopes::Scopes>(namenode.clone(), shutdown.clone()));
     workers.spawn(crate::audit::run(namenode.clone(), shutdown.clone()));

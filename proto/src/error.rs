@@ -70,7 +70,8 @@ pub enum ErrorKind {
 
     /// The directory or file is delegated to another session. The leader normally recalls the delegation and retries by
     /// itself. A commit gets this error instead, and its client then sends a new one.
-    Private,
+    #[serde(rename = "Private")] // The name in the JSON of a hand-over.
+    Delegated,
 
     /// Too few datanodes accept writes for a new chunk. Nothing was changed. Retry as a new request.
     TooFewNodes,

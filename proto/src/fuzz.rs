@@ -5,9 +5,9 @@ use std::fmt::Debug;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::journal_record::RecordReader;
 use crate::msg::{admin, calls, data, group, meta, node, tokens};
-use crate::note::NoteReader;
-use crate::{ChunkId, Noted, WireError, codec};
+use crate::{ChunkId, FoundRecord, WireError, codec};
 
 /// Decodes the input as every top-level message. A message that decodes must survive a round trip.
 pub fn wire(input: &[u8]) {
@@ -16,8 +16,8 @@ pub fn wire(input: &[u8]) {
     }
     check!(meta::MetaRequest, meta::MetaReply, Result<meta::MetaReply, WireError>, meta::Op, meta::Query);
     check!(calls::ServiceReply, tokens::FromMount, tokens::ToMount);
-    check!(crate::msg::watches::Invalidation, crate::msg::watches::PartialReply);
-    check!(meta::OpReply, meta::Answer, meta::Revocation, node::NodeRequest, node::NodeReply);
+    check!(crate::msg::caching::Invalidation, crate::msg::caching::PartialReply);
+    check!(meta::OpReply, meta::Answer, meta::InvalidateInodes, node::NodeRequest, node::NodeReply);
     check!(admin::AdminRequest, admin::AdminReply, group::GroupRequest, group::GroupReply);
     check!(data::DataRequest, data::AppendEvent, data::ReadReply, data::ManageReply, data::LocalOpen);
 }
@@ -44,8 +44,8 @@ pub fn journal(input: &[u8]) {
     }
 }
 
-fn read_records(bytes: &[u8], piece: usize) -> Vec<Noted> {
-    let (mut reader, mut records) = (NoteReader::default(), Vec::new());
+fn read_records(bytes: &[u8], piece: usize) -> Vec<FoundRecord> {
+    let (mut reader, mut records) = (RecordReader::default(), Vec::new());
     bytes.chunks(piece).for_each(|piece| reader.take(piece, &mut |record| records.push(record)));
     records
 }
@@ -53,7 +53,7 @@ fn read_records(bytes: &[u8], piece: usize) -> Vec<Noted> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Note, Timestamp};
+    use crate::{JournalRecord, Timestamp};
 
     fn with_each_byte_changed(valid: &[u8], check: fn(&[u8])) {
         for (at, byte) in (0..valid.len()).flat_map(|at| [0, 1, 0xff].map(|byte| (at, byte))) {
@@ -73,8 +73,8 @@ mod tests {
 
     #[test]
     fn changed_journals_yield_only_records_within_them() {
-        let note = Note { version: 1, mtime: Timestamp { secs: 1, nanos: 0 }, ranges: vec![(9, 2), (0, 1)] };
-        let record = [&note.encode().unwrap()[..], b"abc"].concat();
-        with_each_byte_changed(&[&[6], &record[..], &record].concat(), journal);
+        let record = JournalRecord { version: 1, mtime: Timestamp { secs: 1, nanos: 0 }, ranges: vec![(9, 2), (0, 1)] };
+        let encoded = [&record.encode().unwrap()[..], b"abc"].concat();
+        with_each_byte_changed(&[&[6], &encoded[..], &encoded].concat(), journal);
     }
 }

@@ -68,7 +68,7 @@ pub const OPEN_AHEAD_MAX: usize = 64;
 /// wait while one is applied.
 pub const RANGE_EXTENTS_MAX: usize = 2048;
 
-/// Files in one `NoteReads`: about 100 bytes each.
+/// Files in one `RecordReads`: about 100 bytes each.
 pub const READS_MAX: usize = 1024;
 
 /// The largest allowed difference in usage between datanodes, in percentage points. With more, balancing would never
@@ -85,7 +85,7 @@ pub const TRASH_EMPTIED_MAX: usize = 256;
 pub const SNAPSHOTS_MAX: u32 = 1024;
 
 /// Pre-images (previous values of rows, kept for snapshots) that one command deletes. Each may free a chunk.
-pub const PAST_FORGOTTEN_MAX: usize = 2048;
+pub const PRE_IMAGES_FORGOTTEN_MAX: usize = 2048;
 
 /// Extents, and the chunks that they refer to, in one page about a file. An extent takes 24 bytes, and a chunk with
 /// eight replicas takes 200.
@@ -176,15 +176,15 @@ pub const NODE_NAME_MAX: usize = 64;
 /// Inode numbers that a session may reserve in one request, and may hold in total.
 pub const RESERVE_MAX: u32 = 8192;
 
-/// Changes in one `Op::Sequence` (a `Commit` may follow them), and directories and files in one `Op::Share`.
-pub const SEQUENCE_MAX: usize = 1024;
+/// Changes in one `Op::Batch` (a `Commit` may follow them), and directories and files in one `Op::Undelegate`.
+pub const BATCH_STEPS_MAX: usize = 1024;
 
 /// Entries and directories in the reply to one `Op::Delegate`, and files in one `Op::Return`.
 pub const DELEGATED_MAX: usize = 2048;
 
 /// Pieces from which one compaction builds a chunk. This is the number of live pieces in a chunk in which every second
 /// frame is dead.
-pub const GATHER_PIECES_MAX: usize = 8192;
+pub const COMPACTION_PIECES_MAX: usize = 8192;
 
 /// The `len` of a `Locate` by which a client reports that it is reading a fragmented range sequentially.
 pub const LOCATE_SEQUENTIAL: u64 = u64::MAX;
@@ -193,14 +193,14 @@ pub const LOCATE_SEQUENTIAL: u64 = u64::MAX;
 pub const DEFRAGMENT_REGION_BYTES: u64 = CHUNK_MAX as u64;
 
 /// Source chunks of one compaction.
-pub const GATHER_SOURCES_MAX: usize = 64;
+pub const COMPACTION_SOURCES_MAX: usize = 64;
 
 /// File ranges in one journal record, which covers what a program writes between two calls of `fsync`.
-pub const NOTE_RANGES_MAX: usize = 64;
+pub const RECORD_RANGES_MAX: usize = 64;
 
 /// Ranges in all uncommitted journal records of a file. The next commit includes them. Without a commit they travel in
 /// a heartbeat, at 12 bytes each and about 40 for each record.
-pub const NOTED_RANGES_MAX: usize = 1024;
+pub const JOURNAL_RANGES_MAX: usize = 1024;
 
 /// The smallest unit for which a writer records a BLAKE3 value. A power of two; part of the stored format.
 pub const HASH_BLOCK: u64 = 256 << 10;

@@ -8,9 +8,9 @@ pub const NO_NODE_WITHOUT_REPLICA: &str = "every available node already has a re
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Stuck {
-    NoRoom,
+    NoSpace,
     NoMachineOutsideStripe,
-    NoRoomOutsideStripe,
+    NoSpaceOutsideStripe,
     TooFewMembers,
     RebuildFailed,
 }
@@ -19,20 +19,20 @@ impl Stuck {
     pub const ALL: [Stuck; 5] = [
         Stuck::TooFewMembers,
         Stuck::NoMachineOutsideStripe,
-        Stuck::NoRoomOutsideStripe,
-        Stuck::NoRoom,
+        Stuck::NoSpaceOutsideStripe,
+        Stuck::NoSpace,
         Stuck::RebuildFailed,
     ];
 
     /// The cause and the remedy.
     pub fn text(self) -> &'static str {
         match self {
-            Stuck::NoRoom => "no node has enough free space; add disks or delete data",
+            Stuck::NoSpace => "no node has enough free space; add disks or delete data",
             Stuck::NoMachineOutsideStripe => {
                 "every machine in service already has a chunk of the stripe; bring a datanode back or add one on \
                  another machine"
             }
-            Stuck::NoRoomOutsideStripe => {
+            Stuck::NoSpaceOutsideStripe => {
                 "no machine outside the stripe has enough free space; add disks or delete data"
             }
             Stuck::TooFewMembers => {

@@ -24,7 +24,7 @@ const UPGRADE_CODE: &[&str] = &[
     "namenode/src/server/upgrade.rs",
     "namenode/src/store/state.rs",
     "namenode/src/synthetic/files.rs",
-    "namenode/src/workers/reign.rs",
+    "namenode/src/workers/leader_term.rs",
     "proto/rpc/src/endpoint.rs",
     "proto/rpc/src/stream.rs",
     "proto/rpc/src/tls.rs",

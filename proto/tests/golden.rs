@@ -8,8 +8,8 @@ use dfs_proto::msg::calls::ServiceReply;
 use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::msg::quotas::{QuotaReply, QuotaRequest};
 use dfs_proto::msg::{
-    admin, backup, clients, compression, console, data, diagnose, gateway, group, groups, history, junctions, keys,
-    meta, migration, node, owners, protection, rates, tokens, upgrade, watches,
+    admin, backup, caching, clients, compression, console, data, diagnose, gateway, group, groups, history, junctions,
+    keys, meta, migration, node, owners, protection, rates, tokens, upgrade,
 };
 use dfs_proto::{
     Access, Attr, ErrorKind, FileKind, InodeId, SetTime, Timestamp, WireError, XattrKinds, XattrMode, release,
@@ -34,10 +34,10 @@ fn messages_keep_their_bytes() {
     add!(protection::FileChange, junctions::TargetState);
     add!(ServiceReply, Qualifier);
     add!(tokens::FromMount, tokens::ToMount, tokens::TokenMode);
-    add!(meta::Revocation, meta::RevocationDone);
-    add!(watches::Invalidation, watches::PartialReply);
+    add!(meta::InvalidateInodes, meta::InvalidationAck);
+    add!(caching::Invalidation, caching::PartialReply);
     add!(node::NodeRequest, node::NodeReply, node::Order, node::Outcome);
-    add!(admin::AdminRequest, admin::AdminReply, admin::Duty, admin::DutyChange);
+    add!(admin::AdminRequest, admin::AdminReply, admin::AdminState, admin::AdminStateChange);
     add!(admin::Liveness, admin::ProblemKind);
     add!(dfs_proto::msg::placement::PlacementRequest, dfs_proto::msg::placement::PlacementReply);
     add!(dfs_proto::msg::stripes::StripeState, dfs_proto::repair_limit::RepairLimit);
@@ -52,7 +52,7 @@ fn messages_keep_their_bytes() {
     add!(groups::GroupsRequest, groups::GroupsReply, groups::SharedItem);
     add!(data::DataRequest, data::AppendEvent, data::Manage, data::ManageReply);
     add!(data::ReplicaState, data::LocalUse);
-    add!(data::ReadReply, data::LocalDoor, data::LocalHello, data::LocalOpen, data::LocalChunk);
+    add!(data::ReadReply, data::SameHostAccess, data::LocalHello, data::LocalOpen, data::LocalChunk);
     add!(Result<meta::MetaReply, WireError>, ErrorKind, FileKind, SetTime, XattrMode, Access, SocketAddr);
     golden.value("Attr", attr());
     golden.check(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/messages.txt"));

@@ -65,7 +65,7 @@ impl Exit {
             | ErrorKind::StaleEpoch
             | ErrorKind::CapabilityExpired
             | ErrorKind::BadReplica
-            | ErrorKind::Private
+            | ErrorKind::Delegated
             | ErrorKind::WouldBlock => Exit::Temporary,
             ErrorKind::Corrupt => Exit::Corrupt,
             ErrorKind::Exists
@@ -125,7 +125,7 @@ fn kind_name(kind: ErrorKind) -> &'static str {
         ErrorKind::Corrupt => "corrupt",
         ErrorKind::Malformed => "malformed",
         ErrorKind::Internal => "internal",
-        ErrorKind::Private => "private",
+        ErrorKind::Delegated => "private",
         ErrorKind::WouldBlock => "would_block",
         ErrorKind::Deadlock => "deadlock",
         ErrorKind::NoLocks => "no_locks",

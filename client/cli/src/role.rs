@@ -8,7 +8,7 @@ use std::path::Path;
 
 use dfs_proto::PeerIdentity;
 use dfs_rpc::other_addresses::OtherAddresses;
-use dfs_rpc::{HomeError, Tls, TlsFiles};
+use dfs_rpc::{DataDirError, Tls, TlsFiles};
 use futures::future::select_all;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -93,7 +93,7 @@ fn ignores_hangup(status: &str) -> bool {
 /// The failure of a role that could not start or had to stop. Each layer of the error becomes a cause.
 pub fn failed(what: &str, error: &anyhow::Error) -> Failure {
     let is_wrong_directory = |cause: &(dyn std::error::Error + 'static)| {
-        matches!(cause.downcast_ref(), Some(HomeError::Foreign { .. } | HomeError::NotOurs(_)))
+        matches!(cause.downcast_ref(), Some(DataDirError::Foreign { .. } | DataDirError::NotOurs(_)))
     };
     let failure = if error.chain().any(is_wrong_directory) { Failure::usage(what) } else { Failure::failed(what) };
     error.chain().fold(failure, |failure, cause| failure.cause(cause.to_string()))

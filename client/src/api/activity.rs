@@ -37,7 +37,7 @@ pub fn holds_anything(dfs: &Dfs) -> bool {
     dfs.group_clients().any(|client| {
         !client.files.open_inodes().is_empty()
             || client.rights.with(|table| table.has_delegations())
-            || client.private.has_delegations()
+            || client.delegated.has_delegations()
             || activity::has_pending(client)
     })
 }

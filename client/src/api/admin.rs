@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dfs_proto::msg::admin::{
-    AdminReply, AdminRequest, Balance, ClientStatus, DutyChange, DutyPlan, FileInfo, FsckReport, Member, NamenodeDisk,
-    Snapshots, Status, Trash,
+    AdminReply, AdminRequest, AdminStateChange, AdminStatePlan, Balance, ClientStatus, FileInfo, FsckReport, Member,
+    NamenodeDisk, Snapshots, Status, Trash,
 };
 use dfs_proto::msg::data::{DataRequest, Manage, ManageReply};
 use dfs_proto::msg::group::{GroupReply, GroupRequest, GroupStatus};
@@ -267,9 +267,14 @@ impl Dfs {
     /// # Errors
     /// `NotFound` for an unknown datanode, `InvalidArgument` if its current state does not allow the change, and
     /// `NotEmpty` for a removal that would lose data.
-    pub async fn change_duty(&self, node: NodeId, change: DutyChange, dry_run: bool) -> Result<DutyPlan> {
-        let reply = self.admin(AdminRequest::ChangeDuty { node, change, dry_run }, THOROUGH).await?;
-        expect_reply!(reply, AdminReply::DutyPlan(plan) => *plan, "ChangeDuty")
+    pub async fn change_admin_state(
+        &self,
+        node: NodeId,
+        change: AdminStateChange,
+        dry_run: bool,
+    ) -> Result<AdminStatePlan> {
+        let reply = self.admin(AdminRequest::ChangeAdminState { node, change, dry_run }, THOROUGH).await?;
+        expect_reply!(reply, AdminReply::AdminStatePlan(plan) => *plan, "ChangeDuty")
     }
 
     /// Starts a verification of every replica on `nodes`, or on all live datanodes if the list is empty.

@@ -52,7 +52,7 @@ impl Dfs {
     /// The files that the leader opens without a delay or a refusal.
     async fn open_batch(&self, caller: &Caller, inodes: &[InodeId]) -> Result<HashMap<InodeId, File>> {
         let client = &self.at(inodes[0]).await?.client;
-        let shared = inodes.iter().filter(|inode| !client.private.holds(**inode));
+        let shared = inodes.iter().filter(|inode| !client.delegated.holds(**inode));
         // While a guard lives, the client does not tell the leader that the file is closed.
         let (inodes, _guards): (Vec<InodeId>, Vec<_>) =
             shared.filter_map(|inode| Some((*inode, client.try_opening(*inode)?))).unzip();

@@ -116,7 +116,7 @@ impl Dfs {
             if entry.attr.is_some() {
                 crossings.push(async move {
                     entry.attr = self.describe(target, silence, self.getattr(caller, target)).await?;
-                    entry.attr.iter().for_each(|attr| self.client.note_name(directory, &entry.name, attr));
+                    entry.attr.iter().for_each(|attr| self.client.record_name(directory, &entry.name, attr));
                     Result::Ok(())
                 });
             }

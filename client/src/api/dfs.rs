@@ -56,7 +56,7 @@ impl Dfs {
 
     /// Sends a change that the client cannot apply to its local copy of a delegated directory.
     pub async fn mutate_at_leader(&self, caller: &Caller, op: Op) -> Result<OpReply> {
-        if self.client.private.is_wanted() {
+        if self.client.delegated.is_wanted() {
             return Err(Error::new(ErrorKind::NotSupported, "this operation needs a client without `write_behind`"));
         }
         self.client.mutate(caller, op).await
@@ -65,8 +65,8 @@ impl Dfs {
     /// Sends a query that can reach inodes which it does not name, after this client's pending changes.
     pub(crate) fn query_leader<'a>(&'a self, caller: &'a Caller, query: Query) -> Boxed<'a, Result<Answer>> {
         Box::pin(async move {
-            if self.client.private.is_wanted() {
-                self.client.told_of_all().await?;
+            if self.client.delegated.is_wanted() {
+                self.client.wait_until_all_reported().await?;
             }
             self.client.query(caller, query).await
         })
@@ -124,19 +124,20 @@ impl Dfs {
 }
 
 async fn store_all(client: &Arc<Client>) -> Result<()> {
-    let stored = client.flush_all(client.deadline()).await.and(client.told_of_all().await);
+    let stored = client.flush_all(client.deadline()).await.and(client.wait_until_all_reported().await);
     stored.and(client.check_losses().await)
 }
 
 fn shut_down(client: &Arc<Client>) -> Boxed<'_, Result<()>> {
     Box::pin(async move {
         let drained = client.drain_writes().await;
-        let tell_reads =
-            async || Deadline::after(CLOSE_SESSION).bound("updating access times", client.tell_reads()).await.ok();
+        let report_access_times = async || {
+            Deadline::after(CLOSE_SESSION).bound("updating access times", client.report_access_times()).await.ok()
+        };
         // Report twice, because some reads can be reported only after the namenode knows of the open.
-        tell_reads().await;
-        let outcome = drained.and(client.told_of_all().await).and(client.check_losses().await);
-        tell_reads().await;
+        report_access_times().await;
+        let outcome = drained.and(client.wait_until_all_reported().await).and(client.check_losses().await);
+        report_access_times().await;
         client.report_reads().await;
         futures::future::join(client.limiter.finish(), client.close()).await;
         outcome

@@ -47,11 +47,12 @@ impl Dfs {
         let dfs = self.for_lock(session, inode).await?;
         let current = dfs.current(session)?;
         // Only the namenode has tokens, so this client must not grant the lock by itself.
-        let mut book = dfs.book_after_return(session, inode, |_| dfs.client.rights.has(Kind::Locks, inode)).await?;
+        let mut lock_table =
+            dfs.lock_table_after_return(session, inode, |_| dfs.client.rights.has(Kind::Locks, inode)).await?;
         let reply = dfs.change_locks(&current, inode, Op::LockFenced { inode, claim }).await;
-        match (&mut book, &reply) {
-            (Some(book), Ok(_)) => book.locked(claim, false, tokio::time::Instant::now()),
-            (Some(book), Err(error)) => book.doubt_after(error),
+        match (&mut lock_table, &reply) {
+            (Some(lock_table), Ok(_)) => lock_table.locked(claim, false, tokio::time::Instant::now()),
+            (Some(lock_table), Err(error)) => lock_table.doubt_after(error),
             (None, _) => {}
         }
         expect_reply!(reply?, OpReply::Fenced { token } => token, "LockFenced")

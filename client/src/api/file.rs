@@ -7,8 +7,8 @@ use dfs_proto::msg::blame::root_for_writers;
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, SetAttr, XattrKinds};
 use tracing::{Instrument, debug_span};
 
+use crate::engine::delegated::syncs;
 use crate::engine::open::Handle;
-use crate::engine::private::syncs;
 use crate::error::{Error, Result};
 use crate::inode::write_errors::Failures;
 use crate::mode::{Fallocate, OpenMode};
@@ -114,7 +114,7 @@ impl File {
             return Box::pin(self.append(bytes)).await.map(|_| ());
         }
         self.require(self.handle.mode.write, "writing")?;
-        self.reported(self.handle.tell(Failures::tell_write))?;
+        self.reported(self.handle.report(Failures::report_write))?;
         self.handle.charge_write(bytes.len()).await;
         let span = debug_span!("write", inode = %self.inode(), offset, len = bytes.len());
         let written = self.handle.client.write_within_quota(&self.handle.file, offset, bytes).instrument(span).await;
@@ -128,7 +128,7 @@ impl File {
     /// Those of [`File::write`] and [`File::flush`]. After `Timeout` the bytes may still have been appended.
     pub async fn append(&self, bytes: Bytes) -> Result<u64> {
         self.require(self.handle.mode.write, "writing")?;
-        self.handle.tell(Failures::tell_write)?;
+        self.handle.report(Failures::report_write)?;
         self.handle.charge_write(bytes.len()).await;
         let span = debug_span!("append", inode = %self.inode(), len = bytes.len());
         let _admitted = self.handle.client.admit_bytes(&self.handle.file, None, bytes.len()).await?;
@@ -143,7 +143,7 @@ impl File {
     /// Those of [`File::append`].
     pub async fn append_buffered(&self, bytes: Bytes) -> Result<()> {
         self.require(self.handle.mode.write, "writing")?;
-        self.reported(self.handle.tell(Failures::tell_write))?;
+        self.reported(self.handle.report(Failures::report_write))?;
         self.handle.charge_write(bytes.len()).await;
         let span = debug_span!("append", inode = %self.inode(), len = bytes.len());
         let _admitted = self.handle.client.admit_bytes(&self.handle.file, None, bytes.len()).await?;
@@ -157,7 +157,7 @@ impl File {
     /// trying. If earlier writes were lost, every call returns that error until [`File::sync`] has reported it.
     pub async fn flush(&self) -> Result<()> {
         let flushed = self.flush_bytes().await;
-        self.handle.tell(|failures, heard| failures.tell_close(heard))?;
+        self.handle.report(|failures, heard| failures.report_close(heard))?;
         flushed
     }
 
@@ -182,11 +182,11 @@ impl File {
         if !self.handle.mode.write && !must_sync {
             return Ok(());
         }
-        let losses = client.private.losses();
+        let losses = client.delegated.losses();
         let settled = self.store().await;
-        let earlier = if must_sync { client.private.report_to_close(losses) } else { Ok(()) };
+        let earlier = if must_sync { client.delegated.report_to_close(losses) } else { Ok(()) };
         client.record_unreported(&self.handle.file);
-        self.handle.tell(|failures, heard| failures.tell_close(heard))?;
+        self.handle.report(|failures, heard| failures.report_close(heard))?;
         settled.and(earlier)
     }
 
@@ -215,19 +215,19 @@ impl File {
         }
         // What others do to such a file's bytes shows in its attributes, once they are there.
         let plain = |attr: &Attr| !attr.xattrs.contains(XattrKinds::CAPABILITY);
-        let private = client.private.attr(file.inode).is_some_and(|attr| plain(&attr));
+        let delegated = client.delegated.attr(file.inode).is_some_and(|attr| plain(&attr));
         let (may_defer, mark) = {
             let inner = file.inner.lock();
             (!inner.cut && inner.is_reserved(), inner.writes.mark())
         };
         let closes =
-            || private && client.close_privately(file) || self.handle.mode.append && client.close_delegated(file);
+            || delegated && client.close_locally(file) || self.handle.mode.append && client.close_delegated(file);
         if may_defer && !client.writes.are_behind() && closes() {
             let mut inner = file.inner.lock();
             inner.closed_early = inner.closed_early.max(Some(mark));
             return Ok(());
         }
-        if private && !may_defer && Box::pin(syncs::sync_held(client, file)).await? {
+        if delegated && !may_defer && Box::pin(syncs::sync_held(client, file)).await? {
             return Ok(());
         }
         self.flush_bytes().await
@@ -245,7 +245,7 @@ impl File {
     /// Those of [`File::flush`] and [`Dfs::sync_names`](crate::Dfs::sync_names). Each handle reports lost writes once.
     pub async fn sync(&self) -> Result<()> {
         let synced = self.sync_with(self.handle.client.sync_queue(false)).await;
-        self.reported(self.handle.tell(Failures::tell_sync).and(synced))
+        self.reported(self.handle.report(Failures::report_sync).and(synced))
     }
 
     /// Syncs the data, and then waits for `names`.

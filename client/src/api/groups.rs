@@ -67,7 +67,7 @@ pub async fn removed(dfs: &Dfs) -> Result<Vec<GroupId>> {
     match ask_leader(dfs, GroupsRequest::Removed).await? {
         GroupsReply::Removed(numbers) => {
             if !numbers.is_empty() {
-                dfs.note_groups();
+                dfs.record_groups();
             }
             Ok(GroupId::all().skip(1).filter(|group| numbers.contains(&(group.index() as u8))).collect())
         }

@@ -156,7 +156,7 @@ impl Dfs {
             return flushed;
         }
         let heard = inner.failures.heard();
-        inner.failures.tell_close(&heard);
+        inner.failures.report_close(&heard);
         Ok(())
     }
 
@@ -216,7 +216,7 @@ impl LeasedFile {
 pub async fn sync_leased(leased: &LeasedFile) -> Result<()> {
     let is_small = {
         let writes = &leased.file.handle.file.inner.lock().writes;
-        let journaled_bytes = if writes.has_promises() { writes.acked_bytes() } else { 0 };
+        let journaled_bytes = if writes.has_journaled_writes() { writes.acked_bytes() } else { 0 };
         writes.bytes() - journaled_bytes < STREAM_MIN
     };
     if !is_small {
@@ -226,7 +226,7 @@ pub async fn sync_leased(leased: &LeasedFile) -> Result<()> {
     let handle = &leased.file.handle;
     let synced = handle.client.sync_data(&handle.file).await;
     // Unlike `fsync`, every later call also reports a lost write.
-    handle.tell(|failures, heard| failures.tell_close(heard)).and(synced)
+    handle.report(|failures, heard| failures.report_close(heard)).and(synced)
 }
 
 fn lost(inode: InodeId) -> Error {

@@ -15,9 +15,9 @@ use crate::api::dfs::Dfs;
 use crate::cluster::leader::ATTEMPT;
 use crate::cluster::session::Session;
 use crate::deadline::Deadline;
-use crate::engine::locks::book::Book;
+use crate::engine::delegated::syncs;
 use crate::engine::locks::delegation::{self, decides};
-use crate::engine::private::syncs;
+use crate::engine::locks::lock_table::LockTable;
 use crate::error::{Error, Result, unexpected_answer};
 use crate::rights::delegations::Kind;
 
@@ -56,7 +56,7 @@ pub fn lock_delegation(dfs: &Dfs, session: SessionId, inode: InodeId) -> Option<
 pub async fn sync_changes(dfs: &Dfs, is_selected: impl Fn(InodeId) -> bool) -> Result<()> {
     let is_selected = &is_selected;
     dfs.on_all(|client| async move {
-        let (losses, mut files) = (client.private.losses(), client.writes.dirty_files());
+        let (losses, mut files) = (client.delegated.losses(), client.writes.dirty_files());
         files.retain(|file| file.inner.lock().has_unsynced());
         files.retain(|file| is_selected(file.inode));
         let synced: Result<()> = join_all(files.iter().map(|file| client.sync_data(file))).await.into_iter().collect();
@@ -104,27 +104,30 @@ impl Dfs {
     async fn take_lock(&self, session: SessionId, inode: InodeId, claim: LockClaim, may_ask: bool) -> Result<bool> {
         let dfs = self.for_lock(session, inode).await?;
         let current = dfs.current(session)?;
-        let is_due = |book: &Book| delegation::is_due(&dfs.client, inode, book);
-        let Some(mut book) = dfs.book_after_return(session, inode, is_due).await? else {
+        let is_due = |lock_table: &LockTable| delegation::is_due(&dfs.client, inode, lock_table);
+        let Some(mut lock_table) = dfs.lock_table_after_return(session, inode, is_due).await? else {
             return dfs.change_locks(&current, inode, Op::Lock { inode, claim }).await.map(|_| false);
         };
-        if !may_ask && !decides(&dfs.client, inode, &book) {
+        if !may_ask && !decides(&dfs.client, inode, &lock_table) {
             return Err(Error::new(ErrorKind::WouldBlock, format!("other clients wait for a lock on inode {inode}")));
         }
-        if !decides(&dfs.client, inode, &book) && book.wants_delegation() && dfs.client.private.is_wanted() {
-            dfs.client.told_of(inode).await?;
-            book = delegation::ask(&dfs.client, current.clone(), inode, book).await?;
+        if !decides(&dfs.client, inode, &lock_table)
+            && lock_table.wants_delegation()
+            && dfs.client.delegated.is_wanted()
+        {
+            dfs.client.wait_until_reported(inode).await?;
+            lock_table = delegation::ask(&dfs.client, current.clone(), inode, lock_table).await?;
         }
-        let is_local = decides(&dfs.client, inode, &book);
+        let is_local = decides(&dfs.client, inode, &lock_table);
         if !is_local {
             let locked = dfs.change_locks(&current, inode, Op::Lock { inode, claim }).await;
-            locked.inspect_err(|error| book.doubt_after(error))?;
+            locked.inspect_err(|error| lock_table.doubt_after(error))?;
         } else if !dfs.holds_session(session).await? {
             return Err(lost());
-        } else if book.in_the_way(&claim).is_some() {
+        } else if lock_table.in_the_way(&claim).is_some() {
             return Err(Error::new(ErrorKind::WouldBlock, format!("a conflicting lock is held on inode {inode}")));
         }
-        book.locked(claim, is_local, Instant::now());
+        lock_table.locked(claim, is_local, Instant::now());
         if is_local {
             delegation::locked(&dfs.client, inode);
         }
@@ -138,22 +141,22 @@ impl Dfs {
     pub async fn unlock(&self, session: SessionId, inode: InodeId, owner: LockOwner, range: LockRange) -> Result<()> {
         let dfs = self.for_lock(session, inode).await?;
         let current = dfs.current(session)?;
-        let Some(mut book) = dfs.book(session, inode).await? else {
+        let Some(mut lock_table) = dfs.lock_table(session, inode).await? else {
             return dfs.change_locks(&current, inode, Op::Unlock { inode, owner, range }).await.map(drop);
         };
-        if !decides(&dfs.client, inode, &book) {
+        if !decides(&dfs.client, inode, &lock_table) {
             let unlocked = dfs.change_locks(&current, inode, Op::Unlock { inode, owner, range }).await;
             if unlocked.as_ref().is_err_and(|error| error.kind == ErrorKind::NoLocks) && current.expired.is_cancelled()
             {
                 // The leader may have applied the request before the session expired, and would refuse a reclaim.
-                book.unlocked(owner, range);
+                lock_table.unlocked(owner, range);
             }
-            unlocked.inspect_err(|error| book.doubt_after(error))?;
+            unlocked.inspect_err(|error| lock_table.doubt_after(error))?;
         } else if !dfs.holds_session(session).await? {
             return Err(lost());
         }
-        book.unlocked(owner, range);
-        delegation::unlocked(&dfs.client, inode, &book);
+        lock_table.unlocked(owner, range);
+        delegation::unlocked(&dfs.client, inode, &lock_table);
         Ok(())
     }
 
@@ -178,12 +181,12 @@ impl Dfs {
     ) -> Result<Option<(LockClaim, bool)>> {
         // Hold the lock table until the answer arrives, because a new delegation would hide this client's locks from
         // the leader.
-        let book = if self.client.locks.has(inode) { self.book(own, inode).await? } else { None };
-        if let Some(book) = &book
-            && decides(&self.client, inode, book)
+        let lock_table = if self.client.locks.has(inode) { self.lock_table(own, inode).await? } else { None };
+        if let Some(lock_table) = &lock_table
+            && decides(&self.client, inode, lock_table)
             && self.holds_session(own).await?
         {
-            return Ok(book.in_the_way(&claim).map(|claim| (claim, true)));
+            return Ok(lock_table.in_the_way(&claim).map(|claim| (claim, true)));
         }
         let found = self.client.conflicting_lock(inode, claim).await?;
         Ok(found.map(|(session, claim)| (claim, session == own)))
@@ -204,14 +207,14 @@ impl Dfs {
         let dfs = self.for_lock(session, inode).await?;
         dfs.current(session)?;
         if dfs.client.locks.has(inode)
-            && let Some(book) = dfs.book(session, inode).await?
+            && let Some(lock_table) = dfs.lock_table(session, inode).await?
         {
-            if decides(&dfs.client, inode, &book) && book.in_the_way(&claim).is_none() {
+            if decides(&dfs.client, inode, &lock_table) && lock_table.in_the_way(&claim).is_none() {
                 return Ok(Chance::Here);
             }
             // A caller waits in the leader's queue, where deadlocks are detected.
-            if decides(&dfs.client, inode, &book) {
-                drop(book);
+            if decides(&dfs.client, inode, &lock_table) {
+                drop(lock_table);
                 delegation::give_back(&dfs.client, inode).await?;
             }
         }
@@ -222,10 +225,10 @@ impl Dfs {
             Ok(MetaReply::Done) => {
                 if claim.mode == LockMode::Exclusive
                     && claim.range == LockRange::ALL
-                    && let Some(mut book) = dfs.book(session, inode).await?
-                    && !decides(&dfs.client, inode, &book)
+                    && let Some(mut lock_table) = dfs.lock_table(session, inode).await?
+                    && !decides(&dfs.client, inode, &lock_table)
                 {
-                    book.woken(began.elapsed());
+                    lock_table.woken(began.elapsed());
                 }
                 Ok(Chance::Now)
             }
@@ -282,30 +285,35 @@ impl Dfs {
     }
 
     /// Locks the file's lock table for this caller. `None` if the client neither gets delegations nor reclaims locks.
-    pub(super) async fn book(&self, session: SessionId, inode: InodeId) -> Result<Option<OwnedMutexGuard<Book>>> {
-        if !self.client.private.is_wanted() && !self.client.losses.is_mount() {
-            return Ok(None);
-        }
-        let book = self.client.locks.of(inode, session);
-        let deadline = self.client.deadline();
-        let mut book = deadline.bound("waiting for another lock operation on the file", book.lock_owned()).await?;
-        // Another session may have begun meanwhile, and put its locks in the table.
-        self.current(session)?;
-        book.enter(session, Instant::now());
-        Ok(Some(book))
-    }
-
-    /// As `book`, and first returns the file's delegation if `must_return` says so.
-    pub(super) async fn book_after_return(
+    pub(super) async fn lock_table(
         &self,
         session: SessionId,
         inode: InodeId,
-        must_return: impl Fn(&Book) -> bool,
-    ) -> Result<Option<OwnedMutexGuard<Book>>> {
+    ) -> Result<Option<OwnedMutexGuard<LockTable>>> {
+        if !self.client.delegated.is_wanted() && !self.client.losses.is_mount() {
+            return Ok(None);
+        }
+        let lock_table = self.client.locks.of(inode, session);
+        let deadline = self.client.deadline();
+        let mut lock_table =
+            deadline.bound("waiting for another lock operation on the file", lock_table.lock_owned()).await?;
+        // Another session may have begun meanwhile, and put its locks in the table.
+        self.current(session)?;
+        lock_table.enter(session, Instant::now());
+        Ok(Some(lock_table))
+    }
+
+    /// As `lock_table`, and first returns the file's delegation if `must_return` says so.
+    pub(super) async fn lock_table_after_return(
+        &self,
+        session: SessionId,
+        inode: InodeId,
+        must_return: impl Fn(&LockTable) -> bool,
+    ) -> Result<Option<OwnedMutexGuard<LockTable>>> {
         loop {
-            match self.book(session, inode).await? {
-                Some(book) if must_return(&book) => drop(book),
-                book => return Ok(book),
+            match self.lock_table(session, inode).await? {
+                Some(lock_table) if must_return(&lock_table) => drop(lock_table),
+                lock_table => return Ok(lock_table),
             }
             delegation::give_back(&self.client, inode).await?;
         }
@@ -313,7 +321,7 @@ impl Dfs {
 
     pub(super) async fn change_locks(&self, session: &Arc<Session>, inode: InodeId, op: Op) -> Result<OpReply> {
         let change = async {
-            self.client.told_of(inode).await?;
+            self.client.wait_until_reported(inode).await?;
             let changed = self.client.mutate_in(session, &Caller::ROOT, op, self.client.deadline()).await;
             changed.map_err(|failed| self.lock_error(session.id(), failed.error))
         };

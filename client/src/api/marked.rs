@@ -28,7 +28,7 @@ pub async fn make_path(
         exclusive: true,
         open: None,
         replication: None,
-        private: false,
+        delegated: false,
     };
     let marked = Qualifier::Marked { below: below.to_vec(), name: name.clone(), value };
     match dfs.at(parent).await?.client.mutate_qualified(caller, op, Some(marked)).await? {

@@ -81,7 +81,7 @@ impl Dfs {
                 };
             }
         };
-        client.note_name(parent, name, &attr);
+        client.record_name(parent, name, &attr);
         Ok(attr)
     }
 
@@ -111,14 +111,14 @@ impl Dfs {
     async fn change_attr(&self, caller: &Caller, inode: InodeId, set: SetAttr, handle: Option<&File>) -> Result<Attr> {
         if self.client.quotas.may_change_owner(&set)
             && let Some(file) = self.client.files.get(inode).filter(|file| !file.inner.lock().writes.is_empty())
-            && self.client.private.attr(inode).is_none_or(|attr| changes_owner(&set, &attr))
+            && self.client.delegated.attr(inode).is_none_or(|attr| changes_owner(&set, &attr))
         {
             // The leader must check the buffered data against the new owner's limit too.
             self.client.flush(&file, self.client.deadline()).await?;
         }
         let touches_bytes = set.size_bytes.is_some() || set.mtime.is_some();
-        if set.size_bytes.is_none() && self.client.private.holds(inode) {
-            return self.set_private_attr(caller, inode, set).await;
+        if set.size_bytes.is_none() && self.client.delegated.holds(inode) {
+            return self.set_delegated_attr(caller, inode, set).await;
         }
         if let Some(file) = self.client.files.get(inode).filter(|_| touches_bytes) {
             // Earlier writes must not undo the change by being committed after it.
@@ -178,7 +178,7 @@ impl Dfs {
                 exclusive: options.exclusive,
                 open: options.open.map(|open| (open.read, open.write)),
                 replication: options.replication,
-                private: false,
+                delegated: false,
             };
             let (tokens, group) = (&self.client.tokens, &self.client.group);
             let (before, began) = (tokens.before_open(group.leader()), tokio::time::Instant::now());
@@ -189,7 +189,7 @@ impl Dfs {
             else {
                 return Err(unexpected_answer("Make"));
             };
-            self.client.note_name(parent, name, &attr);
+            self.client.record_name(parent, name, &attr);
             let opener = if created { creator() } else { caller };
             let file = match (options.open, grant) {
                 (Some(mode), Some(grant)) => {
@@ -203,7 +203,7 @@ impl Dfs {
                     Some(File::new(handle))
                 }
                 // The file is still only in the local copy, or else the namenode knows it by now and can open it.
-                (Some(mode), None) => match self.client.opened_privately(caller, &attr, mode, created)? {
+                (Some(mode), None) => match self.client.opened_locally(caller, &attr, mode, created)? {
                     Some(handle) => Some(File::new(handle)),
                     None => Some(File::new(self.client.open(opener, attr.inode, mode).await?)),
                 },
@@ -314,7 +314,7 @@ impl Dfs {
         to_name: &Name,
         mode: RenameMode,
     ) -> Result<Option<Attr>> {
-        let dfs = self.at_both(from_parent, to_parent).await.inspect_err(|_| self.note_refused_rename())?;
+        let dfs = self.at_both(from_parent, to_parent).await.inspect_err(|_| self.record_refused_rename())?;
         let (from, to) = ((from_parent, from_name), (to_parent, to_name));
         if self.may_move_junction(from) {
             self.require_movable(caller, from, to_parent).await?;
@@ -328,7 +328,7 @@ impl Dfs {
             dfs.client.store_replacement(caller, from, to).await?;
             Box::pin(dfs.client.prepare_replacement(&mut op)).await;
         }
-        dfs.removed(caller, op).await.inspect(|_| dfs.client.note_rename(from, to, mode == RenameMode::Exchange))
+        dfs.removed(caller, op).await.inspect(|_| dfs.client.record_rename(from, to, mode == RenameMode::Exchange))
     }
 
     /// Returns the target of a symlink.
@@ -336,7 +336,7 @@ impl Dfs {
     /// # Errors
     /// `InvalidArgument` if the inode is not a symlink.
     pub async fn readlink(&self, caller: &Caller, inode: InodeId) -> Result<Vec<u8>> {
-        self.note_source(inode);
+        self.record_source(inode);
         let reply = self.at(inode).await?.client.query(caller, Query::ReadLink { inode }).await?;
         expect_reply!(reply, Answer::Target(target) => target, "ReadLink")
     }
@@ -361,7 +361,7 @@ impl Dfs {
         for entry in &mut page.entries {
             if let Some(attr) = &entry.attr {
                 dfs.client.found(inode, attr);
-                dfs.client.note_name(inode, &entry.name, attr);
+                dfs.client.record_name(inode, &entry.name, attr);
             }
             entry.attr = entry.attr.take().map(|attr| dfs.client.merged(attr));
         }
@@ -378,7 +378,7 @@ impl Dfs {
     /// `TooManyOpen` at the limit of open files.
     pub async fn open(&self, caller: &Caller, inode: InodeId, mode: OpenMode) -> Result<File> {
         if mode.read {
-            self.note_source(inode);
+            self.record_source(inode);
         }
         self.at(inode).await?.client.open(caller, inode, mode).await.map(File::new)
     }
@@ -400,7 +400,7 @@ impl Dfs {
 
     /// Sets attributes of a file in a delegated directory. If that sets the mtime, the commit of buffered writes no
     /// longer changes it.
-    async fn set_private_attr(&self, caller: &Caller, inode: InodeId, set: SetAttr) -> Result<Attr> {
+    async fn set_delegated_attr(&self, caller: &Caller, inode: InodeId, set: SetAttr) -> Result<Attr> {
         let file = self.client.files.get(inode).filter(|_| set.mtime.is_some());
         let written = file.as_ref().and_then(|file| file.inner.lock().writes.replace_mtime(None));
         let changed = self.attr_reply(caller, Op::SetAttr { inode, set, grant: None }).await;
@@ -410,7 +410,7 @@ impl Dfs {
             inner.writes.replace_mtime(later.or(Some(written)));
             drop(inner);
             // The kernel may have cached the attributes without the writes' mtime.
-            self.client.watch.lent.take_back_soon(vec![inode]);
+            self.client.cache.kernel_leases.invalidate_soon(vec![inode]);
         }
         changed
     }

@@ -2,7 +2,7 @@
 
 pub use dfs_proto::msg::owners::{Owner, OwnerChange, OwnerReport, OwnerUsage, Subject, UNLIMITED};
 use dfs_proto::msg::owners::{OwnerReply, OwnerRequest};
-use dfs_proto::msg::policy::{Governed, Policy, Usage};
+use dfs_proto::msg::policy::{Policy, QuotaDomain, Usage};
 use dfs_proto::{Caller, InodeId};
 
 use crate::api::dfs::Dfs;
@@ -18,7 +18,7 @@ pub async fn change(dfs: &Dfs, directory: InodeId, change: OwnerChange) -> Resul
     let session = dfs.client.session(dfs.client.deadline()).await?;
     dfs.client.send_queued().await?;
     dfs.client.ask_about_owners(&Caller::ROOT, OwnerRequest::Change { directory, change }).await?;
-    session.set_governed();
+    session.set_has_domains();
     Ok(())
 }
 
@@ -62,10 +62,10 @@ pub async fn allowed_bytes(dfs: &Dfs, file: InodeId) -> Result<Option<u64>> {
 }
 
 /// Describes each owner's limit like the quota of a directory.
-pub fn as_quotas(report: &OwnerReport) -> Vec<Governed> {
+pub fn as_quotas(report: &OwnerReport) -> Vec<QuotaDomain> {
     let one = |&OwnerUsage { bytes, files, quota, .. }: &OwnerUsage| {
         let usage = Usage { bytes, files, ..Usage::default() };
-        Governed { directory: report.directory, quota, policy: Policy::default(), usage, counting: report.counting }
+        QuotaDomain { directory: report.directory, quota, policy: Policy::default(), usage, counting: report.counting }
     };
     report.owners.iter().map(one).collect()
 }

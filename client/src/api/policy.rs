@@ -5,7 +5,7 @@ use std::time::Duration;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::{Answer, Query, StatFs};
-use dfs_proto::msg::policy::{Governance, Governed, Policy, PolicyRequest, Quota};
+use dfs_proto::msg::policy::{EffectivePolicy, Policy, PolicyRequest, Quota, QuotaDomain};
 use dfs_proto::msg::quotas::{QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
 use dfs_proto::{Caller, InodeId};
 
@@ -31,18 +31,20 @@ pub struct Space {
 }
 
 impl Space {
-    fn within(cluster: StatFs, directories: &[Governed]) -> Space {
+    fn within(cluster: StatFs, directories: &[QuotaDomain]) -> Space {
         let StatFs { total_bytes, free_bytes, files } = cluster;
         let mut space = Space { total_bytes, free_bytes, files, free_files: None };
-        if let Some(nearest) = directories.iter().find(|governed| governed.quota.is_set()) {
+        if let Some(nearest) = directories.iter().find(|quota_domain| quota_domain.quota.is_set()) {
             space.files = nearest.usage.files;
         }
-        let bytes = directories.iter().filter_map(|governed| governed.free_bytes().zip(governed.quota.bytes));
+        let bytes =
+            directories.iter().filter_map(|quota_domain| quota_domain.free_bytes().zip(quota_domain.quota.bytes));
         if let Some((free, limit)) = bytes.min() {
             space.free_bytes = free.min(free_bytes);
             space.total_bytes = limit - free + space.free_bytes;
         }
-        let files = directories.iter().filter_map(|governed| Some((governed.free_files()?, governed.usage.files)));
+        let files =
+            directories.iter().filter_map(|quota_domain| Some((quota_domain.free_files()?, quota_domain.usage.files)));
         if let Some((free, used)) = files.min() {
             (space.files, space.free_files) = (used, Some(free));
         }
@@ -52,7 +54,7 @@ impl Space {
 
 impl Dfs {
     /// Replaces the quota of a directory; the default value removes it. The leader counts a large tree in the background,
-    /// until [`Governed::counting`] is false. Needs an administrator's certificate.
+    /// until [`QuotaDomain::counting`] is false. Needs an administrator's certificate.
     ///
     /// # Errors
     /// `NotADirectory` for any other kind of inode.
@@ -73,41 +75,41 @@ impl Dfs {
         let session = self.client.session(self.client.deadline()).await?;
         self.client.send_queued().await?;
         self.admin(AdminRequest::Policy(request), ATTEMPT).await?;
-        session.set_governed();
+        session.set_has_domains();
         Ok(())
     }
 
     /// Returns the quotas and the policy that apply to an inode. The usage lacks what clients have only buffered.
-    pub async fn governance(&self, inode: InodeId) -> Result<Governance> {
+    pub async fn effective_policy(&self, inode: InodeId) -> Result<EffectivePolicy> {
         let dfs = self.at(inode).await?;
-        if !self.knows_groups() && !dfs.client.session(dfs.client.deadline()).await?.is_governed() {
-            return Ok(Governance::default());
+        if !self.knows_groups() && !dfs.client.session(dfs.client.deadline()).await?.has_domains() {
+            return Ok(EffectivePolicy::default());
         }
-        let mut governance = dfs.ask_governance(inode).await?;
-        let has_policy = governance.own(inode).is_some_and(|own| own.policy.is_set());
+        let mut effective_policy = dfs.ask_effective_policy(inode).await?;
+        let has_policy = effective_policy.own(inode).is_some_and(|own| own.policy.is_set());
         if has_policy && is_junction(self, inode) {
-            Box::pin(self.separate_inherited(&mut governance)).await?;
+            Box::pin(self.separate_inherited(&mut effective_policy)).await?;
         }
-        Ok(governance)
+        Ok(effective_policy)
     }
 
-    pub(super) async fn ask_governance(&self, inode: InodeId) -> Result<Governance> {
-        let reply = self.client.query_when_sent(Query::Governance { inode }).await?;
-        expect_reply!(reply, Answer::Governance(governance) => governance, "Governance")
+    pub(super) async fn ask_effective_policy(&self, inode: InodeId) -> Result<EffectivePolicy> {
+        let reply = self.client.query_when_sent(Query::EffectivePolicy { inode }).await?;
+        expect_reply!(reply, Answer::EffectivePolicy(effective_policy) => effective_policy, "Governance")
     }
 
     /// Lists every directory that has a quota or a policy, with its path. A restricted key cannot do this.
-    pub async fn governed_directories(&self) -> Result<Vec<(Vec<u8>, Governed)>> {
-        let mut found = self.governed_in_group().await?;
+    pub async fn quota_domains(&self) -> Result<Vec<(Vec<u8>, QuotaDomain)>> {
+        let mut found = self.quota_domains_in_group().await?;
         let paths = Paths::load(self, &Caller::ROOT).await?;
         for group in paths.groups() {
             let dfs = self.in_group(group).await?;
             // The request for the list would wait ten minutes for a leader.
             dfs.leader().await.map_err(|error| error.context(format!("metadata group {group}")))?;
-            let mut own = dfs.governed_in_group().await?;
+            let mut own = dfs.quota_domains_in_group().await?;
             if !own.is_empty() {
                 let removed = Box::pin(paths.removed(dfs)).await?;
-                own.retain(|(_, governed)| !removed.contains(&governed.directory));
+                own.retain(|(_, quota_domain)| !removed.contains(&quota_domain.directory));
             }
             found.extend(own.into_iter().filter_map(|(path, it)| Some((paths.translate(group, &path)?, it))));
         }
@@ -115,11 +117,11 @@ impl Dfs {
         Ok(found)
     }
 
-    async fn governed_in_group(&self) -> Result<Vec<(Vec<u8>, Governed)>> {
+    async fn quota_domains_in_group(&self) -> Result<Vec<(Vec<u8>, QuotaDomain)>> {
         let (mut found, mut next) = (Vec::new(), Some(InodeId(0)));
         while let Some(from) = next {
             let reply = self.admin(AdminRequest::Policy(PolicyRequest::List { from }), ATTEMPT).await?;
-            let page = expect_reply!(reply, AdminReply::Governed(page) => page, "the list of quotas and policies")?;
+            let page = expect_reply!(reply, AdminReply::QuotaDomain(page) => page, "the list of quotas and policies")?;
             found.extend(page.directories);
             next = next_cursor(from, page.next, "the list of quotas and policies")?;
         }
@@ -136,7 +138,7 @@ impl Dfs {
         let dfs = self.at(inode).await?;
         let cluster = dfs.statfs_of_group().await?;
         let quotas = async {
-            let mut quotas = dfs.governance(inode).await?.directories;
+            let mut quotas = dfs.effective_policy(inode).await?.directories;
             if !quotas.is_empty() && dfs.client.key.caller(caller).uid != 0 {
                 quotas.extend(dfs.client.limits_of(caller, inode).await?.iter().flat_map(super::owners::as_quotas));
             }
@@ -156,7 +158,7 @@ pub async fn free_quota(dfs: &Dfs) -> Result<()> {
     dfs.on_all(|client| async move {
         client.await_replaced().await?;
         client.send_queued().await?;
-        client.tell_closed_now().await;
+        client.report_closed_now().await;
         Ok(())
     })
     .await
@@ -188,7 +190,7 @@ mod tests {
 
     #[test]
     fn the_quota_with_the_least_free_space_decides() {
-        let governed = |limit, files, bytes| Governed {
+        let quota_domain = |limit, files, bytes| QuotaDomain {
             directory: InodeId(2),
             quota: Quota { bytes: Some(limit), files },
             policy: Policy::default(),
@@ -196,9 +198,9 @@ mod tests {
             counting: false,
         };
         let cluster = StatFs { total_bytes: 1000, free_bytes: 500, files: 99 };
-        let space = Space::within(cluster, &[governed(50, Some(10), 10), governed(200, None, 195)]);
+        let space = Space::within(cluster, &[quota_domain(50, Some(10), 10), quota_domain(200, None, 195)]);
         assert_eq!(space, Space { total_bytes: 200, free_bytes: 5, files: 4, free_files: Some(6) });
-        let large = Space::within(cluster, &[governed(9000, None, 30)]);
+        let large = Space::within(cluster, &[quota_domain(9000, None, 30)]);
         assert_eq!((large.total_bytes, large.free_bytes), (530, 500));
         assert_eq!(
             Space::within(cluster, &[]),

@@ -40,7 +40,7 @@ impl Dfs {
 
     /// Whether the client was started with `write_behind`.
     pub fn uses_write_behind(&self) -> bool {
-        self.client.private.is_wanted()
+        self.client.delegated.is_wanted()
     }
 }
 

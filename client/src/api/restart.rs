@@ -49,7 +49,7 @@ pub fn record_by_group(dfs: &Dfs, sink_of: impl Fn(GroupId) -> Sink + Send + Syn
 
 fn connect(client: &Arc<Client>, sink: &Sink) {
     client.losses.recorder.connect(sink);
-    client.private.record_in(sink);
+    client.delegated.record_in(sink);
     client.locks.recorder.connect(sink);
     client.session_files.recorder.connect(sink);
     if let Some(session) = client.sessions.current() {
@@ -97,7 +97,7 @@ pub fn restore<T>(dfs: &Dfs, mut saved: SavedClient, open_handles: impl FnOnce()
 
 /// Fails if the saved client did not have the file open.
 pub fn restore_handle(dfs: &Dfs, SavedHandle { inode, mode, heard }: SavedHandle) -> Result<File> {
-    dfs.note_unknown_sources();
+    dfs.record_unknown_sources();
     let dfs = dfs.local(inode);
     let missing = || Error::new(ErrorKind::Malformed, format!("the saved state lacks the open inode {inode}"));
     let attr = dfs.client.files.get(inode).ok_or_else(missing)?.inner.lock().attr.clone();
@@ -108,7 +108,7 @@ pub fn restore_handle(dfs: &Dfs, SavedHandle { inode, mode, heard }: SavedHandle
 
 /// Reports the changes that a crashed process had not stored as lost. Does not contact the cluster.
 pub fn report_crash(dfs: &Dfs, facts: &[Fact]) {
-    dfs.note_unknown_sources();
+    dfs.record_unknown_sources();
     dfs.client.report_crash(facts, &crashed());
 }
 

@@ -91,7 +91,7 @@ impl Dfs {
         Dfs { client: self.client.clone(), router: None }
     }
 
-    pub(super) fn note_groups(&self) {
+    pub(super) fn record_groups(&self) {
         self.router.iter().for_each(|router| router.has_groups.store(true, Ordering::Relaxed));
     }
 

@@ -56,7 +56,7 @@ impl Dfs {
     /// whatever that loses. Without, it also gives up the damaged chunks that only snapshots or backups have.
     ///
     /// # Errors
-    /// `ReadOnly` in safe mode, and those of [`Dfs::change_duty`].
+    /// `ReadOnly` in safe mode, and those of [`Dfs::change_admin_state`].
     pub async fn accept_loss(&self, remove: Option<NodeId>) -> Result<AcceptedLoss> {
         let reply = self.admin(AdminRequest::Stripes(StripeRequest::AcceptLoss { remove }), DEADLINE).await?;
         expect_reply!(reply, AdminReply::Stripes(StripeReply::Losses(accepted)) => *accepted, "AcceptLoss")

@@ -91,7 +91,7 @@ impl Dfs {
         let names = names.iter().take(RESOLVE_NAMES_MAX + 1).cloned().collect();
         let query = Query::Resolve { start, names, xattr: xattr.cloned() };
         let answer = match is_cacheable {
-            true => self.client.watched(caller, query).await?,
+            true => self.client.query_and_cache(caller, query).await?,
             false => self.query_leader(caller, query).await?,
         };
         match answer {

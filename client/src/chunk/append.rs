@@ -38,7 +38,7 @@ pub(crate) struct AppendState {
     /// The highest offset that enough replicas have ever synced. No commit goes beyond it.
     durable: u32,
     /// Where the journaled data ends, and the replicas that were in `counted` when it was journaled.
-    promised: (u32, Vec<NodeId>),
+    acknowledged: (u32, Vec<NodeId>),
     closing: bool,
     end: Option<End>,
 }
@@ -94,7 +94,7 @@ impl AppendState {
             last_piece: 0,
             acked: 0,
             durable: 0,
-            promised: (0, Vec::new()),
+            acknowledged: (0, Vec::new()),
             closing: false,
             end: None,
         }
@@ -232,7 +232,7 @@ impl AppendState {
 
     /// A new commit may put bytes up to this offset into files, because they survive a power cut.
     pub fn commit_limit(&self) -> u32 {
-        self.synced().max(self.promised.0)
+        self.synced().max(self.acknowledged.0)
     }
 
     /// The longest length that a commit may give the chunk. Unlike `commit_limit`, a failure does not lower it.
@@ -247,38 +247,38 @@ impl AppendState {
 
     /// Whether lanes that are not asked to sync may lag. They may not if one replica is enough, because the death of
     /// one datanode would then lose journaled data.
-    pub fn may_trail(&self) -> bool {
+    pub fn may_lag(&self) -> bool {
         self.required > 1
     }
 
     /// Whether everything up to `end`, which is the end of a piece, can count as journaled.
-    pub fn can_promise(&self, end: u32) -> bool {
-        self.is_synced(end) && (self.may_trail() || self.acked >= end)
+    pub fn can_acknowledge(&self, end: u32) -> bool {
+        self.is_synced(end) && (self.may_lag() || self.acked >= end)
     }
 
     /// Marks the data up to `end` as journaled, if possible. Must not be called while a commit is in flight, because
     /// that has already checked for lagging lanes.
-    pub fn promise(&mut self, end: u32) -> bool {
-        let can = self.can_promise(end);
+    pub fn acknowledge(&mut self, end: u32) -> bool {
+        let can = self.can_acknowledge(end);
         if can {
-            self.promised.0 = end;
-            self.promised.1.clone_from(&self.counted);
+            self.acknowledged.0 = end;
+            self.acknowledged.1.clone_from(&self.counted);
         }
         can
     }
 
     /// Whether a working lane lacks journaled data. Until it has that data, nothing may be committed, and the lane
     /// continues even if the chunk has ended.
-    pub fn trails(&self) -> bool {
-        self.lanes.iter().any(|lane| !lane.silent && lane.written < self.promised.0)
+    pub fn lags(&self) -> bool {
+        self.lanes.iter().any(|lane| !lane.silent && lane.written < self.acknowledged.0)
     }
 
     /// The length that a commit may name once no lane lags, and its replicas. Normally that is what all those replicas
     /// have acknowledged. If too many failed before all had the journaled data, it is the journaled length with all
     /// replicas that may have it, some of which may be short.
     pub fn committable(&self) -> (u32, &[NodeId]) {
-        let (promised, replicas) = &self.promised;
-        if *promised > self.acked { (*promised, replicas) } else { (self.acked, &self.counted) }
+        let (acknowledged, replicas) = &self.acknowledged;
+        if *acknowledged > self.acked { (*acknowledged, replicas) } else { (self.acked, &self.counted) }
     }
 
     /// How many nodes of a lane sync when they are asked to.

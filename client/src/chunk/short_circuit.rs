@@ -64,7 +64,7 @@ const SHUT: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(crate) struct Local {
-    doors: Mutex<HashMap<NodeId, Arc<Door>>>,
+    links: Mutex<HashMap<NodeId, Arc<SameHostLink>>>,
     /// Shared with the tasks that own the streams, which must not keep the whole struct alive.
     files: Arc<Mutex<Files>>,
     patience: Patience,
@@ -90,7 +90,7 @@ impl Local {
 
 /// The local connection to one datanode.
 #[derive(Default)]
-struct Door {
+struct SameHostLink {
     /// Sends requests to the task that owns the stream.
     asks: tokio::sync::Mutex<Option<mpsc::Sender<Ask>>>,
     shut_until: Mutex<Option<Instant>>,
@@ -105,7 +105,7 @@ struct Ask {
     answer: oneshot::Sender<Option<Arc<ChunkFile>>>,
 }
 
-impl Door {
+impl SameHostLink {
     fn is_shut(&self) -> bool {
         self.shut_until.lock().is_some_and(|until| Instant::now() < until)
     }
@@ -356,19 +356,19 @@ impl Local {
             Known::Short => return None,
             Known::No => {}
         }
-        let door = self.doors.lock().entry(replica.node).or_default().clone();
-        if door.is_shut() {
+        let link = self.links.lock().entry(replica.node).or_default().clone();
+        if link.is_shut() {
             return None;
         }
         let work = async {
             let asks = {
-                let mut kept = door.asks.lock().await;
+                let mut kept = link.asks.lock().await;
                 match kept.as_ref().filter(|asks| !asks.is_closed()) {
                     Some(asks) => asks.clone(),
-                    None if door.is_shut() => return Ok(None),
+                    None if link.is_shut() => return Ok(None),
                     None => {
                         let Some(stream) = enter(datanodes, replica).await? else {
-                            door.shut(ELSEWHERE);
+                            link.shut(ELSEWHERE);
                             return Ok(None);
                         };
                         let (asks, asked) = mpsc::channel(ASKS_MAX);
@@ -390,7 +390,7 @@ impl Local {
             Ok(file) => file,
             Err(error) => {
                 debug!(node = %datanodes.name(replica.node), %error, "short-circuit read unavailable; using the network");
-                door.shut(SHUT);
+                link.shut(SHUT);
                 None
             }
         }

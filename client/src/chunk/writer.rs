@@ -65,7 +65,7 @@ struct State {
     committed: u32,
     /// The number of acknowledged pieces whose owners have not been notified. The chunk must not be sealed while there
     /// are any.
-    untold: usize,
+    unreported: usize,
     /// A commit waits for lagging lanes.
     commit_waits: bool,
     /// A task of `sync_for_commit` is running.
@@ -75,7 +75,7 @@ struct State {
 
 impl State {
     fn note(&mut self, settled: Settled) -> Settled {
-        self.untold += settled.acked.len();
+        self.unreported += settled.acked.len();
         settled
     }
 }
@@ -121,7 +121,7 @@ impl ChunkWriter {
                 append,
                 owners: HashMap::new(),
                 committed: 0,
-                untold: 0,
+                unreported: 0,
                 commit_waits: false,
                 syncs_for_commit: false,
                 last_used: Instant::now(),
@@ -151,12 +151,12 @@ impl ChunkWriter {
         self.place(piece).await.map(drop)
     }
 
-    /// As `append`, for a journal record and its data, which the caller then passes to `promise`. `None` if the chunk
+    /// As `append`, for a journal record and its data, which the caller then passes to `acknowledge`. `None` if the chunk
     /// does not accept them.
-    pub async fn append_note(self: &Arc<Self>, bytes: Vec<Bytes>) -> Option<Stored> {
-        self.state.lock().untold += 1;
+    pub async fn append_record(self: &Arc<Self>, bytes: Vec<Bytes>) -> Option<Stored> {
+        self.state.lock().unreported += 1;
         let mut stored = Stored { writer: self.clone(), at: 0 };
-        stored.at = self.place(Piece { owner: Owner::Note, runs: vec![bytes], sync: true }).await.ok()?;
+        stored.at = self.place(Piece { owner: Owner::Record, runs: vec![bytes], sync: true }).await.ok()?;
         Some(stored)
     }
 
@@ -176,12 +176,12 @@ impl ChunkWriter {
                 return Err(piece);
             };
             state.last_used = Instant::now();
-            let trails = matches!(piece.owner, Owner::Note) && state.append.may_trail();
+            let lags = matches!(piece.owner, Owner::Record) && state.append.may_lag();
             let small_sync = (piece.sync && self.shape == Shape::FanOut).then(|| self.small_syncs.start());
             state.owners.insert(id, Placed { owner: piece.owner, at, _window: permit, _small_sync: small_sync });
             let end = at + len as u32;
             let sync = if piece.sync { state.append.want_sync(end) } else { Vec::new() };
-            (at, sync, if trails { Urgency::Trailing } else { Urgency::Now })
+            (at, sync, if lags { Urgency::Lagging } else { Urgency::Now })
         };
         // At most 1 MiB, a quarter of a millisecond: not worth another thread.
         let frames = Arc::new(frames::cut(self.chunk(), at, piece.runs));
@@ -240,21 +240,21 @@ impl ChunkWriter {
     }
 
     /// As `sync`, until a record that ends at `end` can count as journaled.
-    pub async fn sync_note(&self, end: u32) -> bool {
-        self.sync_until(end, |append| append.can_promise(end)).await
+    pub async fn sync_record(&self, end: u32) -> bool {
+        self.sync_until(end, |append| append.can_acknowledge(end)).await
     }
 
     /// Makes every later commit of the chunk include that record. Returns `false` if a datanode that had synced it has
     /// failed since.
-    pub fn promise(&self, end: u32) -> bool {
-        self.state.lock().append.promise(end)
+    pub fn acknowledge(&self, end: u32) -> bool {
+        self.state.lock().append.acknowledge(end)
     }
 
     /// Whether a commit must wait because a lane lacks journaled data. If so, the lanes send that data at once, and any
     /// progress wakes the committer.
     pub fn holds_up_commit(&self) -> bool {
         let mut state = self.state.lock();
-        state.commit_waits = state.append.trails();
+        state.commit_waits = state.append.lags();
         if state.commit_waits {
             self.lanes.iter().for_each(|lane| lane.hurry.notify_one());
         }
@@ -323,7 +323,7 @@ impl ChunkWriter {
     /// Whether the chunk has ended, and the owner of every piece has been notified of its outcome.
     pub fn is_settled(&self) -> bool {
         let state = self.state.lock();
-        state.append.end().is_some() && state.untold == 0
+        state.append.end().is_some() && state.unreported == 0
     }
 
     /// This chunk's part of a commit. `used` says that the commit adds extents of it to files, and `seal` is for a
@@ -390,7 +390,7 @@ impl ChunkWriter {
         self.settle(settled);
     }
 
-    /// Reports to the listeners, with no lock held: they take their own. `untold` depends on the order of the calls.
+    /// Reports to the listeners, with no lock held: they take their own. `unreported` depends on the order of the calls.
     fn settle(self: &Arc<Self>, settled: Settled) {
         if settled.ended {
             self.window.close();
@@ -399,7 +399,7 @@ impl ChunkWriter {
                 append.is_closing() && settled.failed.is_empty() && append.end().is_some_and(|end| !end.lost);
             // After a clean end, the lanes stop by themselves. So do lagging lanes, which may hold the last copy of
             // journaled data.
-            if !ended_well && !append.trails() {
+            if !ended_well && !append.lags() {
                 self.stop.cancel();
             }
         }
@@ -408,11 +408,11 @@ impl ChunkWriter {
             match placed.owner {
                 Owner::Listener(listener) => {
                     listener.acked(self, placed.at);
-                    self.state.lock().untold -= 1;
+                    self.state.lock().unreported -= 1;
                 }
                 // If the receiver has stopped waiting, the value comes back and is dropped.
                 Owner::Direct(reply) => drop(reply.send(Stored { writer: self.clone(), at: placed.at })),
-                Owner::Note => self.state.lock().untold -= 1,
+                Owner::Record => self.state.lock().unreported -= 1,
             }
         }
         if settled.ended
@@ -424,7 +424,7 @@ impl ChunkWriter {
             let Some(placed) = self.state.lock().owners.remove(&id) else { continue };
             match placed.owner {
                 Owner::Listener(listener) => listener.failed(),
-                Owner::Direct(_) | Owner::Note => {}
+                Owner::Direct(_) | Owner::Record => {}
             }
         }
         if std::mem::take(&mut self.state.lock().commit_waits) {

@@ -73,7 +73,7 @@ impl CheckIns {
             Ok(Err(error)) if !is_same && !saved.has_warned => {
                 saved.has_warned = true;
                 warn!(error, "cannot save the list of namenodes");
-                dfs_rpc::unsaved::note_unsaved(format!(
+                dfs_rpc::unsaved::record_unsaved(format!(
                     "the namenodes differ from those in the cluster file, and their list cannot be saved ({error}); \
                      update the cluster file"
                 ));

@@ -17,12 +17,12 @@ pub(super) struct Contact {
 }
 
 impl Contact {
-    pub fn note_answer(&mut self, now: Instant) {
+    pub fn record_answer(&mut self, now: Instant) {
         self.answered = Some(now);
     }
 
     /// Records that a request which was sent at `sent` got no answer. Returns whether to close the connection.
-    pub fn note_failure(&mut self, sent: Instant, now: Instant) -> bool {
+    pub fn record_failure(&mut self, sent: Instant, now: Instant) -> bool {
         let is_alive = self.answered.is_some_and(|answered| now - answered < RECENT);
         let used_earlier_connection = self.disconnected.is_some_and(|disconnected| sent < disconnected);
         if is_alive || used_earlier_connection {
@@ -42,16 +42,16 @@ mod tests {
     #[test]
     fn requests_that_fail_together_close_one_connection() {
         let (mut contact, start) = (Contact::default(), Instant::now());
-        let closed = (3..100).filter(|seconds| contact.note_failure(start, start + SECOND * *seconds)).count();
+        let closed = (3..100).filter(|seconds| contact.record_failure(start, start + SECOND * *seconds)).count();
         assert_eq!(closed, 1);
-        assert!(contact.note_failure(start + 4 * SECOND, start + 100 * SECOND), "the next connection is silent too");
+        assert!(contact.record_failure(start + 4 * SECOND, start + 100 * SECOND), "the next connection is silent too");
     }
 
     #[test]
     fn the_connection_stays_while_the_namenode_answers_other_requests() {
         let (mut contact, start) = (Contact::default(), Instant::now());
-        contact.note_answer(start + 3 * SECOND);
-        assert!(!contact.note_failure(start, start + 3 * SECOND));
-        assert!(contact.note_failure(start + SECOND, start + 4 * SECOND));
+        contact.record_answer(start + 3 * SECOND);
+        assert!(!contact.record_failure(start, start + 3 * SECOND));
+        assert!(contact.record_failure(start + SECOND, start + 4 * SECOND));
     }
 }

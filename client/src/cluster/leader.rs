@@ -293,7 +293,7 @@ impl Group {
                 MetaRequest::Check { .. }
                     | MetaRequest::Admin(
                         AdminRequest::Fsck { .. }
-                            | AdminRequest::ChangeDuty { .. }
+                            | AdminRequest::ChangeAdminState { .. }
                             | AdminRequest::Backup(BackupRequest::List)
                             | AdminRequest::Stripes(StripeRequest::AcceptLoss { .. })
                     )
@@ -469,7 +469,7 @@ impl Group {
             _ => {
                 let namenode = self.at(index);
                 *namenode.silent.lock() = None;
-                namenode.contact.lock().note_answer(Instant::now());
+                namenode.contact.lock().record_answer(Instant::now());
             }
         }
         answer
@@ -540,7 +540,7 @@ impl Group {
     /// otherwise have to start the scan again. Its idle timeout ends it if the namenode has died.
     fn silent(&self, index: usize, sent: Instant) {
         let namenode = self.at(index);
-        if Arc::strong_count(&namenode.scans) == 1 && namenode.contact.lock().note_failure(sent, Instant::now()) {
+        if Arc::strong_count(&namenode.scans) == 1 && namenode.contact.lock().record_failure(sent, Instant::now()) {
             self.pool.forget(&namenode.target());
             self.pool.forget(&Target { addr: namenode.first_addr, ..namenode.target() });
             namenode.fall_back();

@@ -31,7 +31,8 @@ pub(crate) struct SavedSession {
     pub grant: SessionGrant,
     last_number: u64,
     renewed_since_boot: Duration,
-    governed: bool,
+    #[serde(rename = "governed")] // The name in the JSON of a hand-over.
+    has_domains: bool,
 }
 
 pub(crate) struct Session {
@@ -43,7 +44,7 @@ pub(crate) struct Session {
     /// clock too, which continues while this machine is suspended.
     renewed: Mutex<Moment>,
     /// The cluster has had a quota or a policy.
-    governed: AtomicBool,
+    has_domains: AtomicBool,
     default_replication: AtomicU8,
     min_copies: AtomicU8,
     /// A renewal has shown that the settings may differ from the grant.
@@ -58,7 +59,7 @@ impl Session {
             expired: CancellationToken::new(),
             numbers: Mutex::new(Numbers::default()),
             renewed: Mutex::new(asked),
-            governed: AtomicBool::new(false),
+            has_domains: AtomicBool::new(false),
             default_replication: AtomicU8::new(grant.default_replication),
             min_copies: AtomicU8::new(grant.min_copies),
             may_have_new_settings: AtomicBool::new(false),
@@ -66,12 +67,12 @@ impl Session {
     }
 
     /// Whether the client must ask for allowances before it buffers changes.
-    pub fn is_governed(&self) -> bool {
-        self.governed.load(Ordering::Relaxed)
+    pub fn has_domains(&self) -> bool {
+        self.has_domains.load(Ordering::Relaxed)
     }
 
-    pub fn set_governed(&self) {
-        self.governed.store(true, Ordering::Relaxed);
+    pub fn set_has_domains(&self) {
+        self.has_domains.store(true, Ordering::Relaxed);
     }
 
     /// The cluster's default as of the last renewal.
@@ -101,7 +102,7 @@ impl Session {
             },
             last_number: self.numbers.lock().last,
             renewed_since_boot: self.renewed.lock().since(Moment::from_boot(Duration::ZERO)),
-            governed: self.is_governed(),
+            has_domains: self.has_domains(),
         }
     }
 
@@ -225,11 +226,11 @@ impl Sessions {
         let request = MetaRequest::OpenSession { description: self.description.clone() };
         let asked = Moment::now();
         match self.group.call(&request, ATTEMPT, deadline).await? {
-            reply @ (MetaReply::Session(grant) | MetaReply::GovernedSession(grant)) => {
+            reply @ (MetaReply::Session(grant) | MetaReply::SessionWithDomains(grant)) => {
                 info!(session = %grant.session, lease_ms = grant.lease_ms, "session opened");
                 let session = Arc::new(Session::new(grant, asked));
-                if matches!(reply, MetaReply::GovernedSession(_)) {
-                    session.set_governed();
+                if matches!(reply, MetaReply::SessionWithDomains(_)) {
+                    session.set_has_domains();
                 }
                 *self.current.lock() = Some(session.clone());
                 Ok((session, true))
@@ -242,7 +243,7 @@ impl Sessions {
     pub fn adopt(&self, saved: &SavedSession) {
         let session = Session::new(saved.grant, Moment::from_boot(saved.renewed_since_boot));
         session.numbers.lock().last = saved.last_number + NUMBERS_SKIPPED;
-        session.governed.store(saved.governed, Ordering::Relaxed);
+        session.has_domains.store(saved.has_domains, Ordering::Relaxed);
         *self.current.lock() = Some(Arc::new(session));
     }
 
@@ -285,8 +286,8 @@ impl Sessions {
             }
             Ok(reply) => {
                 *session.renewed.lock() = sent;
-                if let MetaReply::Renewed { governed, default_replication, .. } = reply {
-                    session.governed.fetch_or(governed, Ordering::Relaxed);
+                if let MetaReply::Renewed { has_domains, default_replication, .. } = reply {
+                    session.has_domains.fetch_or(has_domains, Ordering::Relaxed);
                     session.may_have_new_settings.store(true, Ordering::Relaxed);
                     session.default_replication.store(default_replication, Ordering::Relaxed);
                 }

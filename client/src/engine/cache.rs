@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use dfs_meta::machine::effects::Effects;
 use dfs_proto::limits::READDIR_PAGE_MAX;
-use dfs_proto::msg::meta::{Answer, FileRead, MetaReply, MetaRequest, Op, OpReply, Query, RenameMode, Told};
-use dfs_proto::msg::watches::locks_of;
+use dfs_proto::msg::caching::locks_of;
+use dfs_proto::msg::meta::{Answer, FileRead, MetaReply, MetaRequest, Op, OpReply, PostOpEntry, Query, RenameMode};
 use dfs_proto::{
     Attr, Caller, ErrorKind, FileKind, InodeId, Name, RequestId, SessionId, XattrKinds, XattrName, XattrValue,
 };
@@ -29,7 +29,7 @@ use tokio::sync::Notify;
 
 use crate::boxed::Boxed;
 use crate::engine::client::Client;
-use crate::engine::kernel_cache::Lent;
+use crate::engine::kernel_cache::KernelLeases;
 use crate::error::{Error, Result, expect_reply, unexpected_answer};
 use crate::metrics;
 pub(crate) use memory::Asked;
@@ -39,40 +39,40 @@ use xattrs::Fact;
 /// The pause before the client reopens the stream.
 const PAUSE: Duration = Duration::from_millis(200);
 
-pub(crate) struct Watch {
+pub(crate) struct MetadataCache {
     memory: Mutex<Memory>,
     /// The stream on which the session receives invalidations, if there is one.
-    life: Mutex<Option<Life>>,
+    cache_stream: Mutex<Option<CacheStream>>,
     /// Notified when a task needs the stream.
     wanted: Notify,
     /// Notified when the stream's session has ended.
     broken: Notify,
     /// What the kernel caches of this data.
-    pub lent: Arc<Lent>,
+    pub kernel_leases: Arc<KernelLeases>,
     /// Whole paths are resolved from the cache.
     paths: AtomicBool,
-    has_watcher: AtomicBool,
+    has_stream_task: AtomicBool,
     /// A request that ends the suspension of the cache is in flight.
     is_settling: AtomicBool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Life {
+struct CacheStream {
     session: SessionId,
     number: u64,
 }
 
-impl Watch {
-    pub fn new() -> Watch {
-        Watch {
+impl MetadataCache {
+    pub fn new() -> MetadataCache {
+        MetadataCache {
             memory: Mutex::new(Memory::new()),
-            life: Mutex::new(None),
+            cache_stream: Mutex::new(None),
             is_settling: AtomicBool::new(false),
             wanted: Notify::new(),
             broken: Notify::new(),
-            lent: Arc::default(),
+            kernel_leases: Arc::default(),
             paths: AtomicBool::new(false),
-            has_watcher: AtomicBool::new(false),
+            has_stream_task: AtomicBool::new(false),
         }
     }
 
@@ -124,7 +124,7 @@ impl Watch {
     }
 
     /// The leader has applied these access times. The reply shows no other change, so the files stay cached.
-    pub fn reads_noted(&self, reads: &[FileRead]) {
+    pub fn reads_recorded(&self, reads: &[FileRead]) {
         let mut memory = self.memory.lock();
         reads.iter().for_each(|read| memory.note_read(read));
     }
@@ -170,19 +170,19 @@ impl Watch {
     pub fn changing(&self, op: &Op) -> Changing<'_> {
         let effects = Effects::of(op);
         let mut concerned = Concerned { inodes: effects.inode.into_iter().collect(), names: effects.owned_entries() };
-        concerned
-            .inodes
-            .extend(effects.locks.filter(|_| self.has_watcher.load(Ordering::SeqCst)).map(|(file, _)| locks_of(file)));
+        concerned.inodes.extend(
+            effects.locks.filter(|_| self.has_stream_task.load(Ordering::SeqCst)).map(|(file, _)| locks_of(file)),
+        );
         // A resolved path shows committed data only, so a commit outdates it.
         if !effects.commits.is_empty() && self.caches_paths() {
             concerned.inodes.extend(effects.commits.iter().map(|file| file.inode));
         }
         let mut memory = self.memory.lock();
         memory.change_begins(&mut concerned);
-        // This must precede reading the stream's number: see `Watch::over`.
+        // This must precede reading the stream's number: see `MetadataCache::over`.
         let asked = memory.ask(Moment::now());
         let removes = effects.may_remove;
-        Changing { watch: self, concerned, asked, removes, moves_from: moves_from(op), in_doubt: None }
+        Changing { cache: self, concerned, asked, removes, moves_from: moves_from(op), in_doubt: None }
     }
 
     /// Handles this client's completed change, which touched these inodes. In directories, it changed only the names
@@ -192,24 +192,30 @@ impl Watch {
         self.memory.lock().committed(change.asked, files, |memory| memory.forget_own(inodes, &change.concerned.names));
     }
 
-    /// As `changed`, and ends the change. `told` says what the names refer to now, which the client may cache for
+    /// As `changed`, and ends the change. `post_op` says what the names refer to now, which the client may cache for
     /// `valid` from when it sent the request.
-    pub fn told(&self, inodes: &[InodeId], mut change: Changing<'_>, told: &[Told], valid: Duration) {
+    pub fn learn_post_op(
+        &self,
+        inodes: &[InodeId],
+        mut change: Changing<'_>,
+        post_op: &[PostOpEntry],
+        valid: Duration,
+    ) {
         let concerned = std::mem::take(&mut change.concerned);
-        self.memory.lock().change_told(&concerned, inodes, change.asked, told, change.asked.at() + valid);
+        self.memory.lock().learn_from_change(&concerned, inodes, change.asked, post_op, change.asked.at() + valid);
     }
 
     /// Handles a change by this client that may have been applied, or whose reply may be incomplete.
     pub fn anything_may_have_changed(&self) {
         self.memory.lock().clear();
-        self.take_all_back();
+        self.invalidate_all();
     }
 
     /// Invalidates the kernel's whole cache. Once the client's cache is empty, it cannot tell which inodes a change
     /// concerns.
-    fn take_all_back(&self) {
-        let lent = self.lent.clone();
-        tokio::spawn(async move { lent.take_all_back().await });
+    fn invalidate_all(&self) {
+        let kernel_leases = self.kernel_leases.clone();
+        tokio::spawn(async move { kernel_leases.invalidate_all().await });
     }
 
     /// Drops the cached state of an inode, which is outdated.
@@ -226,27 +232,27 @@ impl Watch {
     /// Ends the stream and then clears the cache. The order matters: a task that has read this stream's number began
     /// its request before the clear, so its answer is not cached.
     fn over(&self) {
-        *self.life.lock() = None;
+        *self.cache_stream.lock() = None;
         self.memory.lock().clear();
-        self.take_all_back();
+        self.invalidate_all();
     }
 
     /// The number under which the namenode knows the session's stream.
-    pub fn life(&self, session: SessionId) -> Option<u64> {
-        self.stream(session).map(|life| life.number)
+    pub fn cache_stream(&self, session: SessionId) -> Option<u64> {
+        self.stream(session).map(|cache_stream| cache_stream.number)
     }
 
     /// Whether the leader can send this client an `Inquiry` now.
     pub fn takes_inquiries(&self) -> bool {
-        self.life.lock().is_some()
+        self.cache_stream.lock().is_some()
     }
 
-    fn stream(&self, session: SessionId) -> Option<Life> {
-        let life = self.life.lock().filter(|life| life.session == session);
-        if life.is_none() {
+    fn stream(&self, session: SessionId) -> Option<CacheStream> {
+        let cache_stream = self.cache_stream.lock().filter(|cache_stream| cache_stream.session == session);
+        if cache_stream.is_none() {
             self.wanted.notify_one();
         }
-        life
+        cache_stream
     }
 
     /// The cached permissions of a directory whose other attributes are not cached. Its times may be outdated.
@@ -265,7 +271,7 @@ impl Watch {
 
 /// A change by this client that is in flight.
 pub(crate) struct Changing<'a> {
-    watch: &'a Watch,
+    cache: &'a MetadataCache,
     concerned: Concerned,
     asked: Asked,
     removes: bool,
@@ -298,7 +304,7 @@ impl Changing<'_> {
 
 impl Drop for Changing<'_> {
     fn drop(&mut self) {
-        let mut memory = self.watch.memory.lock();
+        let mut memory = self.cache.memory.lock();
         memory.change_ended(&self.concerned);
         // The request timed out, or its caller dropped it. The leader may apply the change later, and would invalidate
         // this cache only through the reply.
@@ -328,47 +334,47 @@ impl Client {
     ) -> Boxed<'a, Result<Attr>> {
         Box::pin(async move {
             let query = Query::Lookup { parent, name: name.clone() };
-            let attr = match self.answer_privately(caller, &query).await? {
+            let attr = match self.answer_locally(caller, &query).await? {
                 // The answer includes all local changes except buffered writes.
                 Some(answer) => self.files.merge(attr_in(Ok(answer))?),
                 None => self.merged(self.look_up(caller, parent, name, query).await?),
             };
             self.found(parent, &attr);
-            self.private.looked_up(parent, name, &attr);
+            self.delegated.looked_up(parent, name, &attr);
             Ok(attr)
         })
     }
 
     async fn look_up(self: &Arc<Self>, caller: &Caller, parent: InodeId, name: &Name, query: Query) -> Result<Attr> {
-        if self.options.remember
-            && let Some(known) = self.watch.cached_name(parent, name)
+        if self.options.cache_metadata
+            && let Some(known) = self.cache.cached_name(parent, name)
         {
             metrics::NAMES.count(true);
             return known.ok_or_else(|| Error::new(ErrorKind::NotFound, "no such file or directory"));
         }
         // Each batch invalidates the cached attributes of a delegated directory, but the local copy has them.
-        let target = self.watch.memory.lock().target(parent, name, Moment::now()).flatten();
-        if let Some(inode) = target.filter(|inode| self.options.remember && self.private.holds(*inode))
-            && let Some(Answer::Attr(attr)) = self.answer_privately(caller, &Query::GetAttr { inode }).await?
+        let target = self.cache.memory.lock().target(parent, name, Moment::now()).flatten();
+        if let Some(inode) = target.filter(|inode| self.options.cache_metadata && self.delegated.holds(*inode))
+            && let Some(Answer::Attr(attr)) = self.answer_locally(caller, &Query::GetAttr { inode }).await?
             && attr.kind == FileKind::Directory
         {
             metrics::NAMES.count(true);
             return Ok(attr);
         }
         metrics::NAMES.count(false);
-        if !self.options.remember {
+        if !self.options.cache_metadata {
             return attr_in(self.query(caller, query).await);
         }
         if self.list_ahead(caller, parent).await
-            && let Some(Some(attr)) = self.watch.memory.lock().name(parent, name, Moment::now())
+            && let Some(Some(attr)) = self.cache.memory.lock().name(parent, name, Moment::now())
         {
             return Ok(attr.clone());
         }
         // A listing would not help if only the lease has expired.
-        let is_cached = self.watch.memory.lock().has_name(parent, name);
-        let attr = attr_in(self.watched(caller, query).await)?;
+        let is_cached = self.cache.memory.lock().has_name(parent, name);
+        let attr = attr_in(self.query_and_cache(caller, query).await)?;
         if !is_cached {
-            self.watch.memory.lock().ahead.missed(parent);
+            self.cache.memory.lock().ahead.missed(parent);
         }
         Ok(attr)
     }
@@ -376,32 +382,33 @@ impl Client {
     /// Fetches a page of a directory in which names are looked up one by one. `false` if there was no need.
     async fn list_ahead(self: &Arc<Self>, caller: &Caller, directory: InodeId) -> bool {
         // A listing would have to send the queued changes first.
-        if self.private.keeps(directory) {
+        if self.delegated.keeps(directory) {
             return false;
         }
-        let Some(after) = self.watch.memory.lock().ahead.next(directory) else { return false };
+        let Some(after) = self.cache.memory.lock().ahead.next(directory) else { return false };
         let query = Query::ReadDir { inode: directory, after, limit: READDIR_PAGE_MAX, attrs: true };
-        let (entries, next) = match self.watched(caller, query).await {
+        let (entries, next) = match self.query_and_cache(caller, query).await {
             Ok(Answer::Page(page)) => {
                 (page.entries.len(), page.entries.last().filter(|_| !page.end).map(|entry| entry.cookie))
             }
             // This includes a caller that may search the directory but not list it.
             _ => (0, None),
         };
-        self.watch.memory.lock().ahead.listed(directory, entries, next);
+        self.cache.memory.lock().ahead.listed(directory, entries, next);
         true
     }
 
     /// The attributes, as this client's applications see them.
     pub async fn getattr(self: &Arc<Self>, caller: &Caller, inode: InodeId) -> Result<Attr> {
-        if let Some(answer) = self.answer_privately(caller, &Query::GetAttr { inode }).await? {
+        if let Some(answer) = self.answer_locally(caller, &Query::GetAttr { inode }).await? {
             return Ok(self.files.merge(attr_in(Ok(answer))?));
         }
-        let known = self.watch.memory.lock().attr(inode, Moment::now()).filter(|_| self.options.remember).cloned();
+        let known =
+            self.cache.memory.lock().attr(inode, Moment::now()).filter(|_| self.options.cache_metadata).cloned();
         metrics::ATTRIBUTES.count(known.is_some());
         match known {
             Some(known) => Ok(self.merged(known)),
-            None => Ok(self.merged(attr_in(self.watched(caller, Query::GetAttr { inode }).await)?)),
+            None => Ok(self.merged(attr_in(self.query_and_cache(caller, Query::GetAttr { inode }).await)?)),
         }
     }
 
@@ -409,12 +416,12 @@ impl Client {
     /// the client caches it with the inode's permissions. For the other cached answers, see [`Fact`].
     pub async fn get_xattr(self: &Arc<Self>, caller: &Caller, inode: InodeId, name: &XattrName) -> Result<XattrValue> {
         let (query, is_acl) = (Query::GetXattr { inode, name: name.clone() }, name.kind() == XattrKinds::ACCESS_ACL);
-        if let Some(Answer::Xattr(value)) = self.answer_privately(caller, &query).await? {
+        if let Some(Answer::Xattr(value)) = self.answer_locally(caller, &query).await? {
             return Ok(value);
         }
         let absent = || Error::new(ErrorKind::NoAttribute, format!("no such attribute: `{name}`"));
         let (asked, has_permissions, has_attr) = {
-            let (memory, now) = (self.watch.memory.lock(), Moment::now());
+            let (memory, now) = (self.cache.memory.lock(), Moment::now());
             if let Some(acl) = memory.acl(inode, now).filter(|_| is_acl) {
                 return Ok(acl.clone());
             }
@@ -429,8 +436,8 @@ impl Client {
             Err(error) if error.kind == ErrorKind::NoAttribute => Err(error),
             Err(error) => return Err(error),
         };
-        if self.options.remember {
-            let (mut memory, value) = (self.watch.memory.lock(), answer.as_ref().ok());
+        if self.options.cache_metadata {
+            let (mut memory, value) = (self.cache.memory.lock(), answer.as_ref().ok());
             if let Some(acl) = value.filter(|_| is_acl && has_permissions) {
                 memory.learn_acl(asked, inode, acl);
             }
@@ -444,62 +451,62 @@ impl Client {
     /// The names of the extended attributes that the caller may see.
     pub async fn list_xattrs(self: &Arc<Self>, caller: &Caller, inode: InodeId) -> Result<Vec<XattrName>> {
         let query = Query::ListXattrs { inode };
-        if let Some(Answer::XattrNames(names)) = self.answer_privately(caller, &query).await? {
+        if let Some(Answer::XattrNames(names)) = self.answer_locally(caller, &query).await? {
             return Ok(names);
         }
         let asked = {
-            let (memory, now) = (self.watch.memory.lock(), Moment::now());
+            let (memory, now) = (self.cache.memory.lock(), Moment::now());
             if let Some(names) = memory.xattrs(inode, now).and_then(|known| known.names(inode, caller)) {
                 return Ok(names);
             }
-            (self.options.remember && memory.has_attr(inode)).then(|| memory.ask(now))
+            (self.options.cache_metadata && memory.has_attr(inode)).then(|| memory.ask(now))
         };
         let Answer::XattrNames(names) = self.query(caller, query).await? else {
             return Err(unexpected_answer("ListXattrs"));
         };
         if let Some(asked) = asked {
             let fact = Fact::Names { for_root: caller.uid == 0, names: names.clone() };
-            self.watch.memory.lock().learn_xattr(asked, inode, fact);
+            self.cache.memory.lock().learn_xattr(asked, inode, fact);
         }
         Ok(names)
     }
 
     /// Sends a query, and caches the answer if the leader allows that.
-    pub fn watched<'a>(self: &'a Arc<Self>, caller: &'a Caller, query: Query) -> Boxed<'a, Result<Answer>> {
+    pub fn query_and_cache<'a>(self: &'a Arc<Self>, caller: &'a Caller, query: Query) -> Boxed<'a, Result<Answer>> {
         Box::pin(async move {
-            if !self.options.remember && !matches!(query, Query::Resolve { .. }) {
+            if !self.options.cache_metadata && !matches!(query, Query::Resolve { .. }) {
                 return self.query(caller, query).await;
             }
             self.charge_operations(caller, 1).await?;
-            if let Some(answer) = self.answer_privately(caller, &query).await? {
+            if let Some(answer) = self.answer_locally(caller, &query).await? {
                 return Ok(answer);
             }
             let deadline = self.deadline();
             loop {
                 let session = self.session(deadline).await?;
-                // This must precede reading the stream's number: see `Watch::over`.
-                let asked = self.watch.memory.lock().ask(Moment::now());
-                let Some(life) = self.watch.stream(session.id()) else {
+                // This must precede reading the stream's number: see `MetadataCache::over`.
+                let asked = self.cache.memory.lock().ask(Moment::now());
+                let Some(cache_stream) = self.cache.stream(session.id()) else {
                     return self.query(caller, query).await;
                 };
                 self.settle_doubt_soon(&session);
-                let request = MetaRequest::WatchedQuery {
+                let request = MetaRequest::CachingQuery {
                     session: session.id(),
                     caller: caller.clone(),
                     query: query.clone(),
-                    life: life.number,
+                    cache_stream: cache_stream.number,
                 };
                 let (mut crowded, mut parent, mut open) = (Vec::new(), None, None);
-                let reply = self.send_watched(request, deadline).await.map(|(partial, opened)| {
+                let reply = self.send_caching_query(request, deadline).await.map(|(partial, opened)| {
                     (crowded, parent, open) = (partial.coverage.crowded, partial.coverage.parent, opened);
                     partial.reply
                 });
                 let (answer, valid_ms) = match reply {
                     // The leader cannot answer yet, and a plain query waits for it.
-                    Ok(MetaReply::Watched { answer: Err(error), .. }) if error.kind.retryable() => {
+                    Ok(MetaReply::CacheableAnswer { answer: Err(error), .. }) if error.kind.retryable() => {
                         return self.query(caller, query).await;
                     }
-                    Ok(MetaReply::Watched { answer, valid_ms }) => (answer, valid_ms),
+                    Ok(MetaReply::CacheableAnswer { answer, valid_ms }) => (answer, valid_ms),
                     Ok(_) => return Err(unexpected_answer("WatchedQuery")),
                     Err(failed) if failed.error.kind == ErrorKind::SessionExpired => {
                         self.session_expired(session.id());
@@ -509,7 +516,7 @@ impl Client {
                 };
                 if valid_ms > 0 {
                     let until = asked.at() + Duration::from_millis(valid_ms.into());
-                    let mut memory = self.watch.memory.lock();
+                    let mut memory = self.cache.memory.lock();
                     match (&query, &answer) {
                         (Query::Lookup { parent, name }, Ok(Answer::Attr(attr))) => {
                             memory.learn_name(asked, *parent, name, Some(attr), until);
@@ -545,7 +552,7 @@ impl Client {
                     memory.drop_contents(&crowded);
                 }
                 // No invalidation says that other clients keep changing these.
-                self.private.others_changed(&crowded);
+                self.delegated.others_changed(&crowded);
                 if let (Some(open), Ok(Answer::Attr(found))) = (open, &answer) {
                     self.keep_lookup_open(caller, asked, found, open);
                     self.charge_operations(caller, 1).await?;
@@ -556,18 +563,18 @@ impl Client {
     }
 
     /// Keeps the stream open from when it is first wanted, until the client is shut down or dropped.
-    pub fn start_watching(self: &Arc<Self>) {
-        if self.options.remember {
-            self.spawn_watcher();
+    pub fn start_cache_stream(self: &Arc<Self>) {
+        if self.options.cache_metadata {
+            self.spawn_cache_stream();
         }
     }
 
-    pub(super) fn spawn_watcher(self: &Arc<Self>) {
-        if self.watch.has_watcher.swap(true, Ordering::SeqCst) {
+    pub(super) fn spawn_cache_stream(self: &Arc<Self>) {
+        if self.cache.has_stream_task.swap(true, Ordering::SeqCst) {
             return;
         }
-        let (group, watch, stopped) = (self.group.clone(), self.watch.clone(), self.stopped.clone());
-        tokio::spawn(stream::keep_watching(Arc::downgrade(self), group, watch, stopped));
+        let (group, cache, stopped) = (self.group.clone(), self.cache.clone(), self.stopped.clone());
+        tokio::spawn(stream::keep_stream_open(Arc::downgrade(self), group, cache, stopped));
     }
 }
 
@@ -582,12 +589,12 @@ mod tests {
     #[test]
     fn a_change_without_a_known_outcome_suspends_the_cache() {
         for is_in_doubt in [false, true] {
-            let watch = Watch::new();
+            let cache = MetadataCache::new();
             let op = Op::Rmdir { parent: InodeId::ROOT, name: Name::new(b"dir".to_vec()).unwrap() };
-            let mut changing = watch.changing(&op);
+            let mut changing = cache.changing(&op);
             changing.in_doubt = is_in_doubt.then_some(RequestId { session: SessionId(1), number: 1 });
             drop(changing);
-            assert_eq!(watch.may_learn(watch.asked(), InodeId::ROOT), !is_in_doubt);
+            assert_eq!(cache.may_learn(cache.asked(), InodeId::ROOT), !is_in_doubt);
         }
     }
 }

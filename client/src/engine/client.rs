@@ -23,14 +23,14 @@ use crate::cluster::session::{Renewed, Session, Sessions, Ticket, session_lost};
 use crate::cluster::session_file::SessionFiles;
 use crate::config::{ClusterConfig, NodeAddr, Options};
 use crate::deadline::Deadline;
-use crate::engine::cache::Watch;
+use crate::engine::cache::MetadataCache;
 use crate::engine::declaration::Declaration;
-use crate::engine::locks::Books;
+use crate::engine::delegated::{Change, DelegatedTree};
+use crate::engine::locks::LockTables;
 use crate::engine::loss::Losses;
 use crate::engine::open::cached::CachedOpens;
 use crate::engine::open::prefetch::OpenedAhead;
-use crate::engine::open::tracking::Holding;
-use crate::engine::private::{Change, Private};
+use crate::engine::open::tracking::OpenFiles;
 use crate::engine::quota::Quotas;
 use crate::engine::rates::{operations_of_change, operations_of_query};
 use crate::engine::read::{Reads, SharedReads};
@@ -56,10 +56,10 @@ pub(crate) struct Client {
     pub session_files: SessionFiles,
     pub declaration: Declaration,
     pub files: Files,
-    pub holding: Arc<Holding>,
+    pub open_files: Arc<OpenFiles>,
     pub ahead: OpenedAhead,
     pub cached_opens: CachedOpens,
-    pub locks: Books,
+    pub locks: LockTables,
     pub rights: Arc<Rights>,
     pub tokens: Arc<Tokens>,
     pub epochs: Epochs,
@@ -70,8 +70,8 @@ pub(crate) struct Client {
     pub removals: Removals,
     /// The files that got an S3 record before their data, oldest first, each with that record.
     pub early_records: parking_lot::Mutex<std::collections::VecDeque<(dfs_proto::InodeId, dfs_proto::XattrValue)>>,
-    pub watch: Arc<Watch>,
-    pub private: Arc<Private>,
+    pub cache: Arc<MetadataCache>,
+    pub delegated: Arc<DelegatedTree>,
     pub ticks: Ticks,
     /// Cancelled by `shutdown`.
     pub stopped: CancellationToken,
@@ -132,10 +132,10 @@ impl Client {
             session_files: SessionFiles::new(options.session_folder.clone(), &tls.identity()),
             declaration: Declaration::default(),
             files: Files::default(),
-            holding: Arc::default(),
+            open_files: Arc::default(),
             ahead: OpenedAhead::default(),
             cached_opens: CachedOpens::default(),
-            locks: Books::default(),
+            locks: LockTables::default(),
             tokens: Arc::new(Tokens::new(rights.clone())),
             rights,
             epochs: Epochs::default(),
@@ -145,9 +145,9 @@ impl Client {
             removals: Removals::default(),
             early_records: Default::default(),
             reads: Reads::new(shared, Reader::new(datanodes.clone(), group.clone())),
-            watch: Arc::new(Watch::new()),
+            cache: Arc::new(MetadataCache::new()),
             // Delegations need the invalidation stream, on which the leader recalls them.
-            private: Private::new(options.write_behind && options.remember),
+            delegated: DelegatedTree::new(options.write_behind && options.cache_metadata),
             ticks: Ticks::start(),
             config: config.clone(),
             options,
@@ -159,9 +159,9 @@ impl Client {
         client.group.start_checking_in(client.stopped.clone());
         client.start_committer();
         client.start_writeback_clock();
-        client.start_watching();
+        client.start_cache_stream();
         client.start_sending_names();
-        client.start_telling();
+        client.start_reporting();
         client.reads.reader.local.start_closing_idle(client.stopped.clone());
         client
     }
@@ -224,7 +224,7 @@ impl Client {
         Box::pin(async move {
             self.charge_operations(caller, operations_of_change(&op)).await?;
             self.commit_closed_before(&op).await;
-            let mut asking = match self.change_privately(caller, &mut op, qualifier.is_some()).await? {
+            let mut asking = match self.change_locally(caller, &mut op, qualifier.is_some()).await? {
                 Change::Done(reply) => return Ok(reply),
                 Change::Ask(asking) => asking,
             };
@@ -275,43 +275,46 @@ impl Client {
     ) -> Boxed<'a, std::result::Result<OpReply, CallError>> {
         Box::pin(async move {
             // The guard lasts until the change ends, whatever its outcome.
-            let mut changing = self.watch.changing(&op);
-            self.watch.lent.take_back_for_change(changing.inodes(), changing.removed(), changing.moves_from()).await;
-            if self.options.remember && matches!(op, Op::Rename { .. }) {
-                self.holding.hurry_if_written();
+            let mut changing = self.cache.changing(&op);
+            self.cache
+                .kernel_leases
+                .invalidate_for_change(changing.inodes(), changing.removed(), changing.moves_from())
+                .await;
+            if self.options.cache_metadata && matches!(op, Op::Rename { .. }) {
+                self.open_files.hurry_if_written();
             }
-            let reads = if let Op::NoteReads { reads } = &op { Some(reads.clone()) } else { None };
+            let reads = if let Op::RecordReads { reads } = &op { Some(reads.clone()) } else { None };
             let ticket = session.begin();
             let (id, acked_below, caller) = (ticket.id(), ticket.acked_below(), crate::author::mark(caller));
-            let told = (self.options.remember || self.watch.caches_paths()) && changing.names_any();
-            let life = told.then(|| self.watch.life(session.id())).flatten();
-            let request = MetaRequest::Mutate { id, acked_below, caller, life, hadoop: hadoop::mark(&op), op };
+            let wants_post_op = (self.options.cache_metadata || self.cache.caches_paths()) && changing.names_any();
+            let cache_stream = wants_post_op.then(|| self.cache.cache_stream(session.id())).flatten();
+            let request = MetaRequest::Mutate { id, acked_below, caller, cache_stream, hadoop: hadoop::mark(&op), op };
             changing.in_doubt = Some(id);
             let answered = self.ask_for_change(request, qualifier, &ticket, deadline).await;
             changing.in_doubt = answered.as_ref().is_err_and(|failed| failed.unknown).then_some(id);
             let answered = answered.inspect_err(|failed| {
                 if failed.unknown {
-                    self.watch.anything_may_have_changed();
+                    self.cache.anything_may_have_changed();
                 }
             })?;
-            self.watch.settled_below(RequestId { number: acked_below, ..id });
+            self.cache.settled_below(RequestId { number: acked_below, ..id });
             if answered.repeated {
                 // The reply to a retry does not list what the first attempt changed.
-                self.watch.anything_may_have_changed();
+                self.cache.anything_may_have_changed();
             }
             match answered.reply {
                 MetaReply::Mutated(reply) => Ok(reply),
-                MetaReply::MutatedWatched { reply, changed } => {
+                MetaReply::MutatedWithChanges { reply, changed } => {
                     if let Some(reads) = reads {
-                        self.watch.reads_noted(&reads);
+                        self.cache.reads_recorded(&reads);
                     } else {
-                        self.watch.changed(&changed, &changing, &reply);
+                        self.cache.changed(&changed, &changing, &reply);
                         self.drop_opens(&changed);
                     }
                     Ok(reply)
                 }
-                MetaReply::MutatedTold { reply, changed, told, valid_ms } => {
-                    self.watch.told(&changed, changing, &told, Duration::from_millis(valid_ms.into()));
+                MetaReply::MutatedWithEntries { reply, changed, post_op, valid_ms } => {
+                    self.cache.learn_post_op(&changed, changing, &post_op, Duration::from_millis(valid_ms.into()));
                     self.drop_opens(&changed);
                     Ok(reply)
                 }
@@ -373,7 +376,7 @@ impl Client {
     pub fn query<'a>(self: &'a Arc<Self>, caller: &'a Caller, query: Query) -> Boxed<'a, Result<Answer>> {
         Box::pin(async move {
             self.charge_operations(caller, operations_of_query(&query)).await?;
-            if let Some(answer) = self.answer_privately(caller, &query).await? {
+            if let Some(answer) = self.answer_locally(caller, &query).await? {
                 return Ok(answer);
             }
             let deadline = self.deadline();
@@ -409,8 +412,8 @@ impl Client {
         {
             self.expire_and_replay(&current);
         } else if self.sessions.forget(session) {
-            self.watch.session_over();
-            self.private.session_over(session, &session_lost());
+            self.cache.session_over();
+            self.delegated.session_over(session, &session_lost());
             self.abandon_writes(&session_lost(), |file| self.fail_file(file, &session_lost()));
             self.files.session_over();
         } else {
@@ -422,7 +425,7 @@ impl Client {
 
     /// Closes a session as if its process had died, so that the leader replays what it can of the session's journal.
     pub async fn abandon_session(self: &Arc<Self>, session: SessionId) {
-        self.private.fail_next_sync(session_lost());
+        self.delegated.fail_next_sync(session_lost());
         let other = Arc::new(Session::of_another(session));
         let _ = self.mutate_in(&other, &Caller::ROOT, Op::CloseSession, Deadline::NEVER).await;
         self.session_expired(session);
@@ -433,7 +436,7 @@ impl Client {
         // The end of the session seals the remaining chunks, at the same length.
         self.stopped.cancel();
         if let Some(session) = self.sessions.take() {
-            let is_abandoned = super::loss::activity::has_pending(self) || self.private.journaled_bytes() > 0;
+            let is_abandoned = super::loss::activity::has_pending(self) || self.delegated.journaled_bytes() > 0;
             let session = if is_abandoned { Arc::new(Session::of_another(session.id())) } else { session };
             let deadline = Deadline::after(CLOSE_SESSION);
             if let Err(failed) = self.mutate_in(&session, &Caller::ROOT, Op::CloseSession, deadline).await {

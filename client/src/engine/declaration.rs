@@ -42,7 +42,7 @@ impl Declaration {
     }
 
     /// The kernel can remount a read-only mount for writing without telling the client.
-    pub fn note_write(&self) {
+    pub fn record_write(&self) {
         if let Some(mount) = self.0.lock().as_mut().filter(|mount| !mount.is_writable) {
             *mount = Mount { is_writable: true, tried: None, confirmed: None };
         }
@@ -53,14 +53,14 @@ impl Client {
     pub fn become_mount(self: &Arc<Self>, is_writable: bool) {
         *self.declaration.0.lock() = Some(Mount { is_writable, tried: None, confirmed: None });
         // A mount without a cache needs the stream too, for the leader's requests to flush.
-        self.spawn_watcher();
+        self.spawn_cache_stream();
     }
 
     /// Does nothing if the leader knows already.
     pub(super) async fn declare(&self, session: SessionId, deadline: Deadline) {
         let unconfirmed = |mount: &Mount| (mount.confirmed != Some(session)).then_some(mount.is_writable);
         let Some(is_writable) = self.declaration.0.lock().as_ref().and_then(unconfirmed) else { return };
-        self.watch.life(session);
+        self.cache.cache_stream(session);
         let request = Box::new(HistoryRequest::DeclareMount { is_writable });
         let request = MetaRequest::History { session, caller: Caller::ROOT, request };
         let deadline = Deadline::after(deadline.cap(2 * ATTEMPT));

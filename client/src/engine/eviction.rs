@@ -41,12 +41,12 @@ async fn leave(client: &Arc<Client>, session: SessionId) -> Result<()> {
         }
         tokio::time::sleep(POLL).await;
     }
-    tell(client, ClientsRequest::Flushed { session }).await?;
+    report(client, ClientsRequest::Flushed { session }).await?;
     client.session_expired(session);
-    tell(client, ClientsRequest::Released { session }).await
+    report(client, ClientsRequest::Released { session }).await
 }
 
-async fn tell(client: &Client, request: ClientsRequest) -> Result<()> {
+async fn report(client: &Client, request: ClientsRequest) -> Result<()> {
     client.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await?;
     Ok(())
 }

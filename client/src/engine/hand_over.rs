@@ -11,8 +11,8 @@ use tracing::debug;
 use crate::cluster::session::SavedSession;
 use crate::deadline::Deadline;
 use crate::engine::client::{Client, keep_alive};
-use crate::engine::locks::book::SavedBook;
 use crate::engine::locks::delegation;
+use crate::engine::locks::lock_table::SavedLockTable;
 use crate::engine::loss::SavedLosses;
 use crate::error::Result;
 use crate::inode::state::{FileState, SavedFile};
@@ -27,7 +27,7 @@ pub struct SavedClient {
     pub(crate) session: Option<SavedSession>,
     files: Vec<SavedFile>,
     closed: Vec<InodeId>,
-    locks: Vec<(InodeId, SavedBook)>,
+    locks: Vec<(InodeId, SavedLockTable)>,
     losses: SavedLosses,
     sync_errors: Failures,
     /// The clients of the other metadata groups, each with its namenodes.
@@ -39,7 +39,7 @@ impl Client {
     pub(crate) async fn save(self: &Arc<Self>) -> Result<SavedClient> {
         let (locks, ()) = tokio::try_join!(delegation::save(self), self.wind_down())?;
         // The next process does not know what the kernel has cached.
-        self.watch.lent.take_all_back().await;
+        self.cache.kernel_leases.invalidate_all().await;
         Ok(SavedClient {
             losses: self.save_losses().await,
             session: self.sessions.current().map(|session| session.save()),
@@ -47,12 +47,12 @@ impl Client {
             closed: [
                 self.ahead.inodes(),
                 self.cached_opens.inodes(),
-                self.private.replaced(),
-                self.holding.unsettled(),
+                self.delegated.replaced(),
+                self.open_files.unsettled(),
             ]
             .concat(),
             locks,
-            sync_errors: self.private.sync_errors(),
+            sync_errors: self.delegated.sync_errors(),
             groups: Vec::new(),
         })
     }
@@ -62,7 +62,7 @@ impl Client {
         let mut idle_checks = 0;
         while idle_checks < 2 {
             let client = self.clone();
-            tokio::spawn(async move { client.tell_reads().await });
+            tokio::spawn(async move { client.report_access_times().await });
             let is_shared = self.wind_down_directories();
             let is_stored = self.wind_down_writes().await;
             tokio::time::sleep(POLL).await;
@@ -80,15 +80,15 @@ impl Client {
             self.session_files.record(session.grant.session);
         }
         self.restore_losses(saved.losses);
-        self.private.restore_sync_errors(saved.sync_errors);
-        saved.locks.into_iter().for_each(|(inode, book)| self.locks.restore(inode, book));
+        self.delegated.restore_sync_errors(saved.sync_errors);
+        saved.locks.into_iter().for_each(|(inode, lock_table)| self.locks.restore(inode, lock_table));
         let files: Vec<_> = saved.files.into_iter().map(|file| self.attach_saved(file)).collect();
         let handles = open_handles();
         let unused = files.iter().filter(|file| self.files.detach(file)).map(|file| file.inode);
-        unused.chain(saved.closed).for_each(|inode| self.holding.closed(inode));
+        unused.chain(saved.closed).for_each(|inode| self.open_files.closed(inode));
         if let Some(session) = self.sessions.current().filter(|_| saved.session.is_some()) {
             // Opens the stream for recalls.
-            self.watch.life(session.id());
+            self.cache.cache_stream(session.id());
             let client = self.clone();
             tokio::spawn(async move {
                 // `keep_alive` begins with a pause, and handles the end of the session.

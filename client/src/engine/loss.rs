@@ -34,8 +34,8 @@ use tracing::{debug, error, warn};
 
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
+use crate::engine::delegated::Unsent;
 use crate::engine::locks::reclaim::LockOwners;
-use crate::engine::private::Unsent;
 use crate::error::{Error, Result, expect_reply};
 use crate::inode::state::FileState;
 use crate::inode::write_errors::Failures;
@@ -241,7 +241,7 @@ impl Losses {
 
 impl Client {
     /// `name` in `parent` leads to this inode.
-    pub(crate) fn note_name(&self, parent: InodeId, name: &Name, attr: &Attr) {
+    pub(crate) fn record_name(&self, parent: InodeId, name: &Name, attr: &Attr) {
         let Some(mount) = self.losses.mount.get() else { return };
         if mount.paths.lock().note(parent, name, attr) {
             let mut in_use = Vec::new();
@@ -253,9 +253,9 @@ impl Client {
         }
     }
 
-    pub(crate) fn note_rename(&self, from: (InodeId, &Name), to: (InodeId, &Name), exchanges: bool) {
+    pub(crate) fn record_rename(&self, from: (InodeId, &Name), to: (InodeId, &Name), exchanges: bool) {
         let Some(mount) = self.losses.mount.get() else { return };
-        let known = [self.private.target_of(to.0, to.1), self.private.target_of(from.0, from.1)];
+        let known = [self.delegated.target_of(to.0, to.1), self.delegated.target_of(from.0, from.1)];
         mount.paths.lock().renamed(from, to, exchanges, known);
     }
 
@@ -289,7 +289,7 @@ impl Client {
         let path = self.losses.path(unsaved.file.inode);
         let matters = !unsaved.pieces.is_empty() && !unsaved.is_removed;
         let mount = self.losses.mount.get();
-        if !matters || !unsaved.is_closed && mount.is_none() || !self.private.is_wanted() && mount.is_none() {
+        if !matters || !unsaved.is_closed && mount.is_none() || !self.delegated.is_wanted() && mount.is_none() {
             return warn!(%path, %cause, "written data was lost");
         }
         if !unsaved.is_closed && cause.kind == ErrorKind::NoSpace {
@@ -299,7 +299,7 @@ impl Client {
         }
         let error = self.losses.record(&format!("data written to {path}"), cause);
         if unsaved.is_closed {
-            self.private.fail_next_sync(error);
+            self.delegated.fail_next_sync(error);
         }
         if let Some(mount) = mount {
             mount.folder.keep_data(path, unsaved.pieces, unsaved.size_bytes);
@@ -344,7 +344,7 @@ impl Client {
     /// Records the namespace changes that were dropped from the queue.
     fn record_dropped_steps(&self) {
         let _dropping = self.losses.dropping.lock();
-        for (steps, cause) in self.private.take_dropped() {
+        for (steps, cause) in self.delegated.take_dropped() {
             for unsent in &steps {
                 self.step_lost(unsent, &cause);
             }
@@ -361,7 +361,7 @@ impl Client {
         }
         let failures = &mut self.losses.tally.lock().failures;
         let mut heard = failures.heard();
-        failures.tell_sync(&mut heard).map_or(Ok(()), Err)
+        failures.report_sync(&mut heard).map_or(Ok(()), Err)
     }
 
     /// Gives up all pending changes, because the process is about to end.
@@ -369,7 +369,7 @@ impl Client {
         for file in self.writes.dirty_files() {
             self.fail_file(&file, cause);
         }
-        self.private.drop_queue(cause);
+        self.delegated.drop_queue(cause);
         self.losses.abandoned.cancel();
         // A cancelled replay waits for nothing.
         let _ = self.await_replay(Deadline::NEVER).await;

@@ -83,7 +83,7 @@ impl Handle {
     }
 
     /// The write error, if any, that the call `by` must still report to this handle.
-    pub fn tell(&self, by: impl FnOnce(&mut Failures, &mut Heard) -> Option<Error>) -> Result<()> {
+    pub fn report(&self, by: impl FnOnce(&mut Failures, &mut Heard) -> Option<Error>) -> Result<()> {
         by(&mut self.file.inner.lock().failures, &mut self.heard.lock()).map_or(Ok(()), Err)
     }
 }
@@ -97,18 +97,18 @@ impl Drop for Handle {
         self.file.inner.lock().read_only_handles -= usize::from(!self.mode.write);
         let was_last = self.client.files.detach(&self.file);
         if self.mode.write && !was_last {
-            self.client.note_presumed_writers(&[self.file.inode]);
+            self.client.record_presumed_writers(&[self.file.inode]);
         }
         if !was_last {
             return;
         }
         self.client.record_unreported(&self.file);
         match self.mode.write {
-            true => self.client.holding.closed_written(self.file.inode),
-            false => self.client.holding.closed(self.file.inode),
+            true => self.client.open_files.closed_written(self.file.inode),
+            false => self.client.open_files.closed(self.file.inode),
         }
         if self.mode.write && is_short_of_quota(&self.file) {
-            self.client.holding.hurry();
+            self.client.open_files.hurry();
         }
         // Outside a runtime the process is ending, and the end of the session does the rest.
         if tokio::runtime::Handle::try_current().is_ok() {
@@ -126,11 +126,11 @@ impl Client {
         mode: OpenMode,
     ) -> Boxed<'a, Result<Handle>> {
         Box::pin(async move {
-            let leader_decides = self.private.unless_held(inode);
+            let leader_decides = self.delegated.unless_held(inode);
             if leader_decides.is_none() {
                 let mask = mode.mask();
                 if let Answer::Attr(attr) = self.query(caller, Query::Access { inode, mask }).await?
-                    && let Some(handle) = self.opened_privately(caller, &attr, mode, false)?
+                    && let Some(handle) = self.opened_locally(caller, &attr, mode, false)?
                 {
                     return Ok(handle);
                 }
@@ -194,7 +194,7 @@ impl Client {
 
     /// A handle on a file in a delegated directory, which the caller may open or has just `made`. `None` if the file is
     /// no longer delegated.
-    pub fn opened_privately(
+    pub fn opened_locally(
         self: &Arc<Self>,
         caller: &Caller,
         attr: &Attr,
@@ -205,7 +205,7 @@ impl Client {
         let mask = if made { 0 } else { mode.mask() };
         // From here on, a task that returns the file's directory or changes its mode reports the file as open.
         let attach = || self.files.attach_unproven(attr, caller, mode);
-        let file = self.private.while_accessible(caller, attr.inode, mask, attach)?;
+        let file = self.delegated.while_accessible(caller, attr.inode, mask, attach)?;
         Ok(file.map(|file| self.handle(caller, file, mode)))
     }
 
@@ -222,7 +222,7 @@ impl Client {
             let inner = file.inner.lock();
             inner.is_readable() && inner.has_written(offset, inner.end_of_read(offset, len))
         };
-        if here && self.private.holds(file.inode) {
+        if here && self.delegated.holds(file.inode) {
             return Ok(());
         }
         self.grant(file, false).await.map(|_| ())
@@ -234,7 +234,7 @@ impl Client {
         // Take the two locks one after the other, because a task that holds the lock of the delegated directories
         // examines open files.
         let writable = file.inner.lock().is_writable();
-        if writable && self.private.holds(file.inode) {
+        if writable && self.delegated.holds(file.inode) {
             return Ok(());
         }
         self.grant(file, true).await.map(|_| ())
@@ -243,7 +243,7 @@ impl Client {
     /// A grant of the current session. After a session has expired, the client reopens the file to get one.
     pub fn grant<'a>(self: &'a Arc<Self>, file: &'a FileState, write: bool) -> Boxed<'a, Result<Grant>> {
         Box::pin(async move {
-            crate::engine::private::syncs::await_content(self, file.inode, self.deadline()).await?;
+            crate::engine::delegated::syncs::await_content(self, file.inode, self.deadline()).await?;
             file.inner.lock().require_not_superseded()?;
             if let Some(session) = self.sessions.current()
                 && let Some(grant) = file.inner.lock().grant(write, session.id())
@@ -251,7 +251,7 @@ impl Client {
                 return Ok(grant);
             }
             // The grant may come with the reply to the queued changes.
-            self.told_of(file.inode).await?;
+            self.wait_until_reported(file.inode).await?;
             if let Some(session) = self.sessions.current()
                 && let Some(grant) = file.inner.lock().grant(write, session.id())
             {
@@ -291,7 +291,7 @@ impl Client {
 
     /// The attributes as this client's applications see them, including the changes that the namenode lacks.
     pub fn merged(&self, attr: Attr) -> Attr {
-        self.files.merge(self.private.current(attr))
+        self.files.merge(self.delegated.current(attr))
     }
 
     /// The inode has lost its last name while open here.
@@ -318,7 +318,7 @@ impl Client {
             return;
         }
         rights::give_up(self, Kind::Size, file.inode);
-        if self.private.has_journal()
+        if self.delegated.has_journal()
             && let Ok(mut keeping) = file.keeping.try_lock()
         {
             // The session's journal suits a file that is opened for each sync.
@@ -327,14 +327,14 @@ impl Client {
         let (client, file) = (self.clone(), file.clone());
         if is_nameless {
             tokio::spawn(async move {
-                let _permit = client.holding.removed_closes.0.acquire().await;
+                let _permit = client.open_files.removed_closes.0.acquire().await;
                 // Boxed, so that the tasks that wait are small.
                 Box::pin(client.close_nameless(&file)).await;
             });
             return;
         }
         file.inner.lock().writes.handle_stream_closed();
-        if !self.private.holds(file.inode) {
+        if !self.delegated.holds(file.inode) {
             self.start_writeback(&file);
         }
         if file.stream.is_in_use(&file) {
@@ -343,7 +343,7 @@ impl Client {
     }
 
     async fn close_nameless(self: &Arc<Self>, file: &Arc<FileState>) {
-        if self.private.holds(file.inode) {
+        if self.delegated.holds(file.inode) {
             // The client decides the release locally and at once. Until then, a caller that has just looked the file up
             // may open and read it.
             let Some(_releasing) = self.releasing(file.inode).await else { return };
@@ -374,7 +374,7 @@ impl Client {
             // The end of the session releases it.
             debug!(inode = %file.inode, %error, "failed to release a removed file");
         } else if is_short_of_quota(file) {
-            self.private.tell_soon();
+            self.delegated.report_soon();
         }
     }
 }

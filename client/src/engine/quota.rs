@@ -12,7 +12,7 @@ use dfs_proto::msg::calls;
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::{Answer, Op, Query};
 use dfs_proto::msg::owners::{ByteLimit, Owner, OwnerAllowance, OwnerReply, OwnerReport, OwnerRequest, Ownership};
-use dfs_proto::msg::policy::{ALLOWANCE_BYTES_MAX, ALLOWANCE_FILES_MAX, ALLOWANCE_MS, Allowance, Governed};
+use dfs_proto::msg::policy::{ALLOWANCE_BYTES_MAX, ALLOWANCE_FILES_MAX, ALLOWANCE_MS, Allowance, QuotaDomain};
 use dfs_proto::msg::quotas::{QuotaReply, QuotaRequest};
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, SetAttr};
 use futures::stream::{self, StreamExt};
@@ -40,7 +40,7 @@ pub(crate) struct Quotas {
     accounts: Mutex<HashMap<ByteLimit, Arc<Account>>>,
     /// The accounts of the latest allowance. The next one probably has the same.
     latest: Mutex<Vec<Arc<Account>>>,
-    /// By `Private::top_of` and the owners of new files. Root's entry serves all in a tree that does not count by owner.
+    /// By `DelegatedTree::top_of` and the owners of new files. Root's entry serves all in a tree that does not count by owner.
     trees: Mutex<HashMap<(InodeId, Ownership), Terms>>,
     /// The client has had an allowance in a directory that counts by owner.
     has_met_owners: AtomicBool,
@@ -159,8 +159,8 @@ fn exceeded(needed: u64, free: u64, owner: Option<Owner>) -> Error {
 }
 
 impl Client {
-    pub fn is_governed(&self) -> bool {
-        self.sessions.current().is_some_and(|session| session.is_governed())
+    pub fn has_domains(&self) -> bool {
+        self.sessions.current().is_some_and(|session| session.has_domains())
     }
 
     /// `write`, if the bytes fit in the file's quotas. A write that exceeds one allowance can be done in part.
@@ -185,7 +185,7 @@ impl Client {
     /// Refuses a write that does not fit in the file's quotas. `offset` is `None` for an append. The caller keeps the result
     /// until the bytes are buffered or committed.
     pub async fn admit_bytes(self: &Arc<Self>, file: &FileState, offset: Option<u64>, len: usize) -> Result<Admitted> {
-        if self.sessions.current().is_some_and(|session| !session.is_governed()) {
+        if self.sessions.current().is_some_and(|session| !session.has_domains()) {
             return Ok(Admitted::default());
         }
         let admitted = {
@@ -207,7 +207,7 @@ impl Client {
     ) -> Boxed<'a, Result<Admitted>> {
         Box::pin(async move {
             let deadline = self.deadline();
-            if !self.session(deadline).await?.is_governed() {
+            if !self.session(deadline).await?.has_domains() {
                 return Ok(Admitted::default());
             }
             if len > ALLOWANCE_BYTES_MAX {
@@ -258,7 +258,7 @@ impl Client {
                 }
                 self.send_queued().await?;
                 // A removed file counts until the leader knows that it is closed.
-                self.tell_closed_now().await;
+                self.report_closed_now().await;
                 stored = buffered;
             }
         })
@@ -270,13 +270,15 @@ impl Client {
         let report = self.limits_of(&Caller { uid, gid, groups: Vec::new() }, file).await?;
         let owners = report.into_iter().flat_map(|report| report.owners);
         let of_owners = owners.filter_map(|usage| Some((usage.free_bytes()?, Some(usage.owner)))).min();
-        let Answer::Governance(governance) = self.query_when_sent(Query::Governance { inode: file }).await? else {
+        let Answer::EffectivePolicy(effective_policy) =
+            self.query_when_sent(Query::EffectivePolicy { inode: file }).await?
+        else {
             return Err(unexpected_answer("Governance"));
         };
-        match governance
+        match effective_policy
             .directories
             .iter()
-            .filter_map(Governed::free_bytes)
+            .filter_map(QuotaDomain::free_bytes)
             .map(|free| (free, None))
             .chain(of_owners)
             .min()
@@ -331,7 +333,7 @@ impl Client {
 
     /// The user and the group of a file that the caller would create at `inode`, if a directory counts by owner there.
     pub async fn limits_of(self: &Arc<Self>, caller: &Caller, inode: InodeId) -> Result<Option<OwnerReport>> {
-        if !self.session(self.deadline()).await?.is_governed() {
+        if !self.session(self.deadline()).await?.has_domains() {
             return Ok(None);
         }
         match self.ask_about_owners(caller, OwnerRequest::OfCaller { inode }).await {
@@ -366,7 +368,7 @@ impl Client {
         // In this order, bytes that reach a buffer meanwhile are counted twice and not missed.
         let counts = account.counts();
         let buffered: u64 = self.dirty_files_of(account).iter().map(|file| file.inner.lock().writes.bytes()).sum();
-        i128::from(counts.admitted) - i128::from(counts.in_flight + buffered + self.private.journaled_bytes())
+        i128::from(counts.admitted) - i128::from(counts.in_flight + buffered + self.delegated.journaled_bytes())
     }
 
     /// `stored` says how many of an account's admitted bytes the caller has had committed.
@@ -382,7 +384,7 @@ impl Client {
                 let expires = Instant::now() + Duration::from_millis(ALLOWANCE_MS);
                 let committed =
                     Vec::from_iter(expected.iter().map(|account| (account.clone(), self.committed_bytes(account))));
-                let sent = self.quotas.created.load(Ordering::Relaxed).saturating_sub(self.private.unsent_inodes());
+                let sent = self.quotas.created.load(Ordering::Relaxed).saturating_sub(self.delegated.unsent_inodes());
                 let OwnerAllowance { all: allowance, bytes, counts_owners } =
                     match self.ask_allowance(inode, ownership).await {
                         // The change itself reports that.
@@ -446,9 +448,9 @@ impl Client {
         let root = Ownership::default();
         match op {
             Op::SetAttr { inode, set, .. }
-                if self.private.attr(*inode).is_some_and(|attr| changes_owner(set, &attr)) =>
+                if self.delegated.attr(*inode).is_some_and(|attr| changes_owner(set, &attr)) =>
             {
-                let terms = match self.private.top_of(*inode).or_else(|| self.private.top_of_file(*inode)) {
+                let terms = match self.delegated.top_of(*inode).or_else(|| self.delegated.top_of_file(*inode)) {
                     Some(top) => self.terms_of_tree(top, root).await?,
                     None => self.ask_terms(*inode, None, &[]).await?,
                 };
@@ -456,14 +458,14 @@ impl Client {
             }
             Op::MakeMasked { parent, .. } => self.admit_creation(caller, *parent).await,
             Op::Rename { from_parent, to_parent, .. } => {
-                let tops = self.private.top_of(*from_parent).zip(self.private.top_of(*to_parent));
+                let tops = self.delegated.top_of(*from_parent).zip(self.delegated.top_of(*to_parent));
                 let Some((from, to)) = tops.filter(|(from, to)| from != to) else { return Ok(Admission::default()) };
                 let (from, to) = (self.terms_of_tree(from, root).await?, self.terms_of_tree(to, root).await?);
                 Ok(Admission { needs_leader: from.allowance.directory != to.allowance.directory, replication: None })
             }
-            Op::Link { inode, parent, .. } if self.private.holds(*inode) => {
-                let Some(top) = self.private.top_of(*parent) else { return Ok(Admission::default()) };
-                let from = match self.private.top_of_file(*inode) {
+            Op::Link { inode, parent, .. } if self.delegated.holds(*inode) => {
+                let Some(top) = self.delegated.top_of(*parent) else { return Ok(Admission::default()) };
+                let from = match self.delegated.top_of_file(*inode) {
                     Some(from) if from == top => return Ok(Admission::default()),
                     Some(from) => self.terms_of_tree(from, root).await?,
                     None => self.ask_terms(*inode, None, &[]).await?,
@@ -476,13 +478,13 @@ impl Client {
     }
 
     async fn admit_creation(self: &Arc<Self>, caller: &Caller, parent: InodeId) -> Result<Admission> {
-        let Some(top) = self.private.top_of(parent) else {
+        let Some(top) = self.delegated.top_of(parent) else {
             self.quotas.count_creation();
             return Ok(Admission::default());
         };
         let caller = self.key.caller(caller);
         let own = Ownership { uid: caller.uid, gid: caller.gid };
-        let ownership = self.private.attr(parent).map_or(own, |parent| own.in_directory(parent.mode, parent.gid));
+        let ownership = self.delegated.attr(parent).map_or(own, |parent| own.in_directory(parent.mode, parent.gid));
         let mut terms = self.terms_of_tree(top, ownership).await?;
         if self.quotas.created.load(Ordering::Relaxed) >= terms.created_max {
             self.send_queued().await?;
@@ -500,12 +502,12 @@ impl Client {
     /// Makes the quota that a removal frees available to all clients. `removed` is `None` for a directory.
     pub fn free_quota<'a>(self: &'a Arc<Self>, parent: InodeId, removed: Option<&'a Attr>) -> Boxed<'a, ()> {
         Box::pin(async move {
-            if !self.is_governed() {
+            if !self.has_domains() {
                 return;
             }
-            let Some(top) = self.private.top_of(parent) else {
-                if removed.is_some_and(|attr| attr.nlink == 0 && self.holding.is_untold(attr.inode)) {
-                    self.tell_closed_now().await;
+            let Some(top) = self.delegated.top_of(parent) else {
+                if removed.is_some_and(|attr| attr.nlink == 0 && self.open_files.is_unreported(attr.inode)) {
+                    self.report_closed_now().await;
                 }
                 return;
             };
@@ -513,7 +515,7 @@ impl Client {
                 let left = self.terms_of_tree(top, removed.map(ownership_of).unwrap_or_default()).await?.allowance;
                 match Urgency::of_removal(&left, removed.map_or(0, |attr| attr.mapped_bytes)) {
                     Urgency::Later => {}
-                    Urgency::Soon => self.private.tell_soon(),
+                    Urgency::Soon => self.delegated.report_soon(),
                     Urgency::BeforeReturning => {
                         self.send_queued().await?;
                         self.quotas.forget_tree(top);
@@ -530,9 +532,9 @@ impl Client {
 
     /// A new file in a delegated directory starts with that directory's allowance, which saves a request.
     pub fn inherit_allowance(&self, parent: InodeId, attr: &Attr, file: &FileState) {
-        if self.is_governed()
+        if self.has_domains()
             && let Some(terms) =
-                self.private.top_of(parent).and_then(|top| self.quotas.of_tree(top, ownership_of(attr)))
+                self.delegated.top_of(parent).and_then(|top| self.quotas.of_tree(top, ownership_of(attr)))
         {
             file.inner.lock().allowance = Some(ByteAllowance { counts_overwrites: Some(false), ..terms.bytes });
         }

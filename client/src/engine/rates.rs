@@ -17,7 +17,7 @@ pub(crate) fn operations_of_change(op: &Op) -> u64 {
         op,
         Op::Release { .. }
             | Op::AllocateChunks { .. }
-            | Op::NoteReads { .. }
+            | Op::RecordReads { .. }
             | Op::CommitHashed { .. }
             | Op::RenewLeases { .. }
     );
@@ -26,7 +26,7 @@ pub(crate) fn operations_of_change(op: &Op) -> u64 {
 
 pub(crate) fn operations_of_query(query: &Query) -> u64 {
     match query {
-        Query::Allowance { .. } | Query::Governance { .. } | Query::Removing { .. } => 0,
+        Query::Allowance { .. } | Query::EffectivePolicy { .. } | Query::Removing { .. } => 0,
         Query::OpenAhead { others, .. } => 1 + others.len() as u64,
         _ => 1,
     }

@@ -67,7 +67,7 @@ pub(crate) struct Reads {
     /// The files whose atime the client must report. A task may take this lock while it holds a file's `inner`, but
     /// never the other way round.
     noted: Mutex<HashMap<InodeId, Arc<FileState>>>,
-    telling: AtomicBool,
+    reporting: AtomicBool,
     unreported: Mutex<report::Unreported>,
 }
 
@@ -97,7 +97,7 @@ impl Reads {
             fragmented: Mutex::default(),
             ahead,
             noted: Mutex::default(),
-            telling: AtomicBool::new(false),
+            reporting: AtomicBool::new(false),
             unreported: Mutex::default(),
         }
     }

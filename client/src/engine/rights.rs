@@ -14,8 +14,8 @@ use tracing::{debug, warn};
 
 use crate::cluster::session::Session;
 use crate::engine::client::Client;
+use crate::engine::delegated::returning::DirectoryReturn;
 use crate::engine::locks::delegation::{self as locks, LockReturn};
-use crate::engine::private::returning::DirectoryReturn;
 use crate::engine::tokens::release::Release;
 use crate::engine::write::delegation::SizeReturn;
 use crate::error::Result;
@@ -88,7 +88,7 @@ impl Asking {
     /// `None` if the client must not ask now.
     pub fn begin(client: &Arc<Client>, session: SessionId, kind: Kind, inode: InodeId) -> Option<Asking> {
         // Recalls arrive on this stream.
-        client.watch.life(session);
+        client.cache.cache_stream(session);
         let may_ask = client.rights.with(|table| table.ask(kind, inode, session, Instant::now()));
         may_ask.then(|| Asking { client: client.clone(), kind, inode, is_answered: false })
     }
@@ -135,7 +135,7 @@ pub(crate) fn recall(client: &Arc<Client>, recall: Recall) {
             table.release(inode, wanted, Cause::TokenRecall { stream, number }, now);
         }),
         Recall::Delegations { session, inodes, lock_waiters } => {
-            let (in_tree, now) = (client.private.delegated_among(&inodes), Instant::now());
+            let (in_tree, now) = (client.delegated.delegated_among(&inodes), Instant::now());
             // A repeated recall can arrive after the return. Any other unknown inode may be part of a grant whose reply was lost.
             let was_locked: Vec<_> = inodes.iter().map(|inode| client.locks.has(*inode)).collect();
             client.rights.with(|table| {
@@ -187,7 +187,7 @@ pub(crate) fn look_after(client: &Arc<Client>) {
     });
     if let Some(session) = client.sessions.current().filter(|_| has_delegations) {
         // The stream for recalls may have ended.
-        client.watch.life(session.id());
+        client.cache.cache_stream(session.id());
     }
 }
 

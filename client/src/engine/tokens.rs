@@ -230,7 +230,7 @@ pub(crate) async fn pin(client: &Arc<Client>, inode: InodeId, call: Use) -> Resu
 
 /// Pins the write token on the whole file, if that needs no request. A client that takes no tokens always has it.
 pub(crate) fn pin_if_alone(client: &Client, file: &Arc<FileState>) -> Option<Pinned> {
-    match client.private.holds(file.inode) {
+    match client.delegated.holds(file.inode) {
         true => Some(Pinned::running(Some(file))),
         false => client.tokens.try_pin(file.inode, Some(file), EVERYTHING),
     }
@@ -253,7 +253,7 @@ pub(crate) async fn stat(client: &Arc<Client>, caller: &Caller, inode: InodeId) 
 }
 
 fn needs_tokens(client: &Client, inode: InodeId) -> bool {
-    client.rights.with(|table| table.is_shared(inode)) && !client.private.holds(inode)
+    client.rights.with(|table| table.is_shared(inode)) && !client.delegated.holds(inode)
 }
 
 async fn pin_shared(client: &Arc<Client>, inode: InodeId, file: Option<&Arc<FileState>>, call: Use) -> Result<Pinned> {

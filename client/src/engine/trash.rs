@@ -71,9 +71,9 @@ impl Client {
     /// keep, which the client would otherwise drop.
     pub async fn prepare_unlink(self: &Arc<Self>, parent: InodeId, name: &Name) -> Option<InodeId> {
         let is_listed = self.removals.take_listed(parent, name);
-        let Some(attr) = self.private.entry(parent, name) else { return is_listed.then_some(KEEP) };
+        let Some(attr) = self.delegated.entry(parent, name) else { return is_listed.then_some(KEEP) };
         let is_dirty = self.writes.dirty_file(attr.inode).is_some();
-        if !is_listed && !is_dirty && !self.files.is_open(attr.inode) && !self.private.keeps(attr.inode) {
+        if !is_listed && !is_dirty && !self.files.is_open(attr.inode) && !self.delegated.keeps(attr.inode) {
             return None;
         }
         self.store_if_kept(&attr, is_listed).await
@@ -84,7 +84,7 @@ impl Client {
     pub async fn prepare_replacement(self: &Arc<Self>, op: &mut Op) {
         let will_acquire = self.will_acquire(op);
         let Op::Rename { to_parent, to_name, hold, .. } = op else { return };
-        *hold = match self.private.entry(*to_parent, to_name) {
+        *hold = match self.delegated.entry(*to_parent, to_name) {
             Some(attr) if attr.kind == dfs_proto::FileKind::Directory => None,
             Some(attr) => self.store_if_kept(&attr, false).await,
             None if will_acquire => (self.trash_settings().await.keep_s > 0).then_some(KEEP),
@@ -112,7 +112,7 @@ impl Client {
     /// it, and the client no longer omits the directory's creation from its batch.
     pub async fn prepare_rmdir(self: &Arc<Self>, caller: &Caller, parent: InodeId, name: &Name) {
         let is_listed = self.removals.take_listed(parent, name);
-        if !is_listed && self.private.entry(parent, name).is_none_or(|attr| !self.private.keeps(attr.inode)) {
+        if !is_listed && self.delegated.entry(parent, name).is_none_or(|attr| !self.delegated.keeps(attr.inode)) {
             return;
         }
         let settings = self.trash_settings().await;

@@ -1,12 +1,13 @@
 //! The write path: buffers writes, uploads them to chunks in the background, and commits them in groups.
 //!
-//! `file` implements the operations of an open file. `upload` sends buffered data, `slot` and `stock` supply chunks for
+//! `file` implements the operations of an open file. `upload` sends buffered data, `slot` and `chunk_pool` supply chunks for
 //! it, `listeners` receives the outcome, and `commit` adds it to files. `joint` commits closed files together with
 //! their names, `journal` lets `fsync` return before a commit, `delegation` does the same for appends and extensions,
 //! and `reshape` changes ranges without moving data. `space` reserves space for what is buffered.
 
 mod batch;
 mod budget;
+mod chunk_pool;
 mod commit;
 pub(crate) mod delegation;
 mod failing;
@@ -19,7 +20,6 @@ pub(crate) mod record;
 mod reshape;
 mod slot;
 mod space;
-mod stock;
 mod upload;
 
 use std::collections::{BTreeMap, HashMap};
@@ -36,8 +36,8 @@ use crate::engine::write::commit::Committer;
 use crate::engine::write::delegation::ClosedFiles;
 use crate::engine::write::failing::Failing;
 
+use crate::engine::write::chunk_pool::ChunkPool;
 use crate::engine::write::space::Reservation;
-use crate::engine::write::stock::Stock;
 use crate::inode::state::{FileState, Slot};
 
 /// The write side of one client. No task holds one of its locks while it takes another of them, or across an `await`. A
@@ -51,7 +51,7 @@ pub(crate) struct Writes {
     writers: Mutex<HashMap<ChunkId, Arc<ChunkWriter>>>,
     /// The shared chunks for small pieces, by number of copies.
     packs: Mutex<HashMap<u8, Arc<Slot>>>,
-    stock: Stock,
+    chunk_pool: ChunkPool,
     reservation: Reservation,
     /// Bytes have waited for longer than `upload::LATE`.
     late: AtomicBool,
@@ -69,7 +69,7 @@ impl Writes {
             dirty: Mutex::default(),
             writers: Mutex::default(),
             packs: Mutex::default(),
-            stock: Stock::default(),
+            chunk_pool: ChunkPool::default(),
             reservation: Reservation::default(),
             late: AtomicBool::new(false),
             uploads_acked: AtomicU64::new(0),
@@ -100,7 +100,7 @@ impl Writes {
 
     /// Whether the cluster is not accepting writes, or recently was not. A close then waits for the file's data.
     pub fn are_behind(&self) -> bool {
-        self.late.load(Ordering::Relaxed) || self.stock.lacks_room()
+        self.late.load(Ordering::Relaxed) || self.chunk_pool.lacks_space()
     }
 
     fn writer(&self, chunk: ChunkId) -> Option<Arc<ChunkWriter>> {

@@ -196,7 +196,7 @@ pub async fn rename_over(
     let qualifier = Qualifier::Replace { expected: expected.map(permissions).transpose()?, keeps_young: true };
     match client.mutate_qualified(caller, op, Some(qualifier)).await {
         Ok(OpReply::Removed { .. }) => {
-            client.note_rename(from, to, false);
+            client.record_rename(from, to, false);
             Ok(())
         }
         Ok(_) => Err(unexpected_answer("a rename")),

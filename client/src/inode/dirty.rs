@@ -16,7 +16,7 @@
 //! *journaled*. The next commit includes all journaled data, even where newer writes cover it.
 
 mod commit;
-mod note;
+mod journal_record;
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ use dfs_proto::ranges::RangeSet;
 use dfs_proto::{ChunkId, Extent, Timestamp};
 
 pub(crate) use commit::Limits;
-pub(crate) use note::{Noting, Promises};
+pub(crate) use journal_record::{JournalSync, JournaledWrites};
 
 use crate::chunk::append::FRAME_CUT;
 
@@ -114,8 +114,8 @@ pub(crate) struct WriteState {
     /// When the last write happened.
     mtime: Option<Timestamp>,
     /// The journal record in flight. A commit that begins meanwhile makes the record void and clears this field.
-    noting: Option<(UploadId, Mark)>,
-    promises: Promises,
+    recording: Option<(UploadId, Mark)>,
+    journaled: JournaledWrites,
     /// The write times in the latest journal records and commits since the last confirmed commit.
     sent_times: Vec<Timestamp>,
 }
@@ -151,7 +151,7 @@ struct Commit {
     extents: Vec<Extent>,
     /// The sequence number of the oldest write in `extents`.
     oldest: u64,
-    promises: Promises,
+    journaled: JournaledWrites,
     /// The buffer was emptied after the commit began, so a refusal brings nothing back.
     is_discarded: bool,
 }
@@ -223,8 +223,8 @@ impl WriteState {
     pub fn discard(&mut self) -> u64 {
         self.uploads.clear();
         self.stream_end = None;
-        self.noting = None;
-        self.promises.clear();
+        self.recording = None;
+        self.journaled.clear();
         self.commit.iter_mut().for_each(|commit| commit.is_discarded = true);
         self.cut(0, u64::MAX)
     }
@@ -290,7 +290,7 @@ impl WriteState {
     pub fn is_done(&self, mark: Mark) -> bool {
         !self.segments.values().any(|segment| segment.sequence <= mark.0)
             && self.commit.as_ref().is_none_or(|commit| commit.oldest > mark.0)
-            && !self.promises.are_older_than(mark)
+            && !self.journaled.are_older_than(mark)
     }
 
     /// Whether all writes up to the mark are on datanodes, committed or not. Data that was overwritten since does not
@@ -313,7 +313,7 @@ impl WriteState {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.segments.is_empty() && self.commit.is_none() && self.promises.is_empty()
+        self.segments.is_empty() && self.commit.is_none() && self.journaled.is_empty()
     }
 
     pub fn has_due(&self) -> bool {
@@ -331,7 +331,7 @@ impl WriteState {
 
     /// Whether there is anything that a commit could take.
     pub fn has_committable(&self) -> bool {
-        self.acked_bytes > 0 || self.has_promises()
+        self.acked_bytes > 0 || self.has_journaled_writes()
     }
 
     /// Where the last uncommitted byte ends; 0 if there is none.
@@ -376,7 +376,7 @@ impl WriteState {
     /// The offsets of the segments that the leader may have: those in the commit in flight, and those in the journal.
     pub fn in_doubt(&self) -> Vec<u64> {
         let is_in_doubt = |place: Place| match place {
-            Place::Acked { chunk, committing, .. } => committing || self.promises.are_in(chunk),
+            Place::Acked { chunk, committing, .. } => committing || self.journaled.are_in(chunk),
             Place::Dirty | Place::Uploading(_) => false,
         };
         self.segments.iter().filter(|(_, segment)| is_in_doubt(segment.place)).map(|(offset, _)| *offset).collect()
@@ -388,7 +388,7 @@ impl WriteState {
         &self.sent_times
     }
 
-    fn note_sent_time(&mut self) {
+    fn record_sent_time(&mut self) {
         let Some(time) = self.mtime().filter(|time| self.sent_times.last() != Some(time)) else { return };
         if self.sent_times.len() == SENT_TIMES_MAX {
             self.sent_times.remove(0);
@@ -475,7 +475,7 @@ impl WriteState {
 
     /// Makes the data of a failed upload due again.
     pub fn handle_failure(&mut self, id: UploadId) {
-        self.noting.take_if(|(noting, _)| *noting == id);
+        self.recording.take_if(|(recording, _)| *recording == id);
         for (start, end) in self.uploads.remove(&id).unwrap_or_default() {
             self.make_due(start, end, |place| place == Place::Uploading(id));
         }
@@ -485,15 +485,15 @@ impl WriteState {
     /// commit in flight stays, as if the datanodes had died a moment later. Journaled data also stays, and is committed
     /// with the replicas that it had.
     pub fn handle_lost(&mut self, chunk: ChunkId) {
-        if !self.promises.are_in(chunk) {
+        if !self.journaled.are_in(chunk) {
             self.handle_taken(chunk);
         }
     }
 
     /// Handles a chunk that this session no longer owns, so that no data in it can be committed.
     pub fn handle_taken(&mut self, chunk: ChunkId) {
-        if self.promises.are_in(chunk) {
-            self.promises.clear();
+        if self.journaled.are_in(chunk) {
+            self.journaled.clear();
         }
         self.make_due(
             0,
@@ -517,7 +517,7 @@ impl WriteState {
     pub fn waits_on(&self, chunk: ChunkId) -> bool {
         let waits =
             |segment: &Segment| matches!(segment.place, Place::Acked { chunk: c, committing: false, .. } if c == chunk);
-        self.promises.are_in(chunk) || self.acked_bytes > 0 && self.segments.values().any(waits)
+        self.journaled.are_in(chunk) || self.acked_bytes > 0 && self.segments.values().any(waits)
     }
 
     /// Appends to the segment that ends at `offset`, if both are small.

@@ -127,7 +127,7 @@ pub(crate) struct Inner {
     /// The file's journal is ending, so the journaled data must be committed as soon as possible.
     pub journal_ends: bool,
     /// The journal that holds the latest journaled write.
-    pub promised_by: Weak<ChunkWriter>,
+    pub journaled_by: Weak<ChunkWriter>,
     /// Another client holds the file's delegation, so the commit is not retried before this time.
     pub commit_after: Option<Instant>,
 
@@ -199,7 +199,7 @@ impl Inner {
     }
 
     /// Call after each write.
-    pub fn note_write(&mut self, is_reserved: bool) {
+    pub fn record_write(&mut self, is_reserved: bool) {
         if !is_reserved {
             self.unreserved = Some(self.writes.mark());
         }
@@ -212,7 +212,7 @@ impl Inner {
 
     /// Records an answer about this inode, and returns whether to ignore it. A snapshot never changes, so an answer
     /// that `differs` is about a later snapshot with the same inode numbers.
-    pub fn note_superseded(&mut self, differs: bool) -> bool {
+    pub fn record_superseded(&mut self, differs: bool) -> bool {
         self.is_superseded |= differs && self.handles > 0 && self.attr.inode.snapshot().is_some();
         self.is_superseded
     }
@@ -226,7 +226,7 @@ impl Inner {
 
     /// Applies newer attributes, and drops what was cached of older content.
     pub fn observe(&mut self, attr: &Attr) {
-        if self.note_superseded((attr.version, attr.mtime) != (self.attr.version, self.attr.mtime)) {
+        if self.record_superseded((attr.version, attr.mtime) != (self.attr.version, self.attr.mtime)) {
             return;
         }
         self.revalidate(attr);
@@ -294,7 +294,7 @@ impl Inner {
     }
 
     /// Must precede the other effects of an open for writing.
-    pub fn note_writer(&mut self, uid: u32) {
+    pub fn record_writer(&mut self, uid: u32) {
         let is_alone = self.write.caller.is_none() || (self.handles == 0 && self.writes.is_empty());
         self.writer = (is_alone || self.writer == Some(uid)).then_some(uid);
         if self.handles == 0 {
@@ -443,7 +443,7 @@ impl FileState {
                 read_note: None,
                 stored_version: 0,
                 journal_ends: false,
-                promised_by: Weak::new(),
+                journaled_by: Weak::new(),
                 commit_after: None,
 
                 removed: false,
@@ -484,7 +484,7 @@ impl Default for Keeping {
 pub(crate) struct Journal {
     pub session: SessionId,
     pub writer: Arc<ChunkWriter>,
-    pub notes: u32,
+    pub records: u32,
 }
 
 /// The open chunk that uploads of one kind go to.

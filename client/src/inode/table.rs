@@ -15,7 +15,7 @@ use crate::mode::OpenMode;
 const CLOSED_MAX: usize = 1024;
 
 /// The most closed files that are kept longer because their write errors have not been reported.
-const UNTOLD_MAX: usize = 16_384;
+const UNREPORTED_MAX: usize = 16_384;
 
 #[derive(Default)]
 pub(crate) struct Files {
@@ -42,8 +42,8 @@ impl Files {
     }
 
     /// Whether a file has lost data that no call has reported yet.
-    pub fn any_untold(&self) -> bool {
-        self.table.lock().values().any(|file| file.inner.lock().failures.is_untold())
+    pub fn any_unreported(&self) -> bool {
+        self.table.lock().values().any(|file| file.inner.lock().failures.is_unreported())
     }
 
     pub fn is_open(&self, inode: InodeId) -> bool {
@@ -71,7 +71,7 @@ impl Files {
     pub fn attach_unproven(&self, attr: &Attr, caller: &Caller, mode: OpenMode) -> Arc<FileState> {
         self.attach_with(attr, |inner| {
             if mode.write {
-                inner.note_writer(crate::author::of(caller));
+                inner.record_writer(crate::author::of(caller));
             }
             for (wanted, write) in [(mode.read, false), (mode.write, true)] {
                 if wanted {
@@ -84,7 +84,7 @@ impl Files {
     pub fn attach(&self, attr: &Attr, caller: &Caller, grant: &Grant) -> Arc<FileState> {
         self.attach_with(attr, |inner| {
             if grant.write {
-                inner.note_writer(crate::author::of(caller));
+                inner.record_writer(crate::author::of(caller));
             }
             inner.take_grant(caller, grant);
         })
@@ -94,7 +94,7 @@ impl Files {
     pub fn save(&self) -> Vec<SavedFile> {
         let save = |file: &Arc<FileState>| {
             let inner = file.inner.lock();
-            (inner.handles > 0 || inner.failures.is_untold()).then(|| inner.save())
+            (inner.handles > 0 || inner.failures.is_unreported()).then(|| inner.save())
         };
         self.table.lock().values().filter_map(save).collect()
     }
@@ -150,12 +150,12 @@ impl Files {
     pub fn sweep(&self, is_delegated: impl Fn(InodeId) -> bool) {
         let mut table = self.table.lock();
         if table.len() > self.open.load(Ordering::Relaxed) + capacity(CLOSED_MAX) {
-            let mut untold = 0;
+            let mut unreported = 0;
             table.retain(|_, file| {
                 let inner = file.inner.lock();
-                untold += usize::from(inner.failures.is_untold());
-                let has_to_tell = inner.failures.is_untold() && untold <= UNTOLD_MAX;
-                inner.handles > 0 || !inner.writes.is_empty() || is_delegated(file.inode) || has_to_tell
+                unreported += usize::from(inner.failures.is_unreported());
+                let has_to_report = inner.failures.is_unreported() && unreported <= UNREPORTED_MAX;
+                inner.handles > 0 || !inner.writes.is_empty() || is_delegated(file.inode) || has_to_report
             });
         }
     }
@@ -189,7 +189,7 @@ mod tests {
         }
         let known = |inode| files.get(inode).is_some();
         let heard = files.get(told).unwrap().inner.lock().failures.heard();
-        files.get(told).unwrap().inner.lock().failures.tell_close(&heard).unwrap();
+        files.get(told).unwrap().inner.lock().failures.report_close(&heard).unwrap();
         files.sweep(|_| false);
         assert!(known(lost) && !known(told) && !known(InodeId(12)));
     }

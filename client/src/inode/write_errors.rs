@@ -15,7 +15,8 @@ pub(crate) struct Failures {
     count: u64,
     last: Option<Error>,
     /// Whether the last failure has been reported.
-    told: bool,
+    #[serde(rename = "told")] // The name in the JSON of a hand-over.
+    reported: bool,
 }
 
 /// Which failures have been reported to a descriptor.
@@ -31,24 +32,24 @@ pub(crate) struct Heard {
 impl Failures {
     /// `count` failures, of which the last is unreported.
     pub fn repeated(error: Error, count: u64) -> Failures {
-        Failures { count, last: Some(error), told: false }
+        Failures { count, last: Some(error), reported: false }
     }
 
     pub fn note(&mut self, error: Error) {
         self.count += 1;
         self.last = Some(error);
-        self.told = false;
+        self.reported = false;
     }
 
     /// The initial state of a descriptor that is opened now.
     pub fn heard(&self) -> Heard {
-        let count = if self.told { self.count } else { self.count.saturating_sub(1) };
+        let count = if self.reported { self.count } else { self.count.saturating_sub(1) };
         Heard { by_writes: count, by_syncs: count, refused: false }
     }
 
     /// Whether the last failure is unreported.
-    pub fn is_untold(&self) -> bool {
-        self.last.is_some() && !self.told
+    pub fn is_unreported(&self) -> bool {
+        self.last.is_some() && !self.reported
     }
 
     /// The number of failures so far, to pass to `since`.
@@ -63,27 +64,27 @@ impl Failures {
 
     /// The error that a write must return. Writes repeat it until the program has certainly received it, or a sync has
     /// reported it.
-    pub fn tell_write(&mut self, heard: &mut Heard) -> Option<Error> {
+    pub fn report_write(&mut self, heard: &mut Heard) -> Option<Error> {
         let error = self.since(heard.by_writes.max(heard.by_syncs));
         let begins_call = std::mem::replace(&mut heard.refused, error.is_some());
         if error.is_some() && begins_call {
             heard.by_writes = self.count;
-            self.told = true;
+            self.reported = true;
         }
         error
     }
 
     /// The error that a close must return. Closes repeat it until a sync has reported it, because each duplicate of a
     /// descriptor is closed separately, and programs that inherited one rarely check the result.
-    pub fn tell_close(&mut self, heard: &Heard) -> Option<Error> {
+    pub fn report_close(&mut self, heard: &Heard) -> Option<Error> {
         let error = self.since(heard.by_syncs)?;
-        self.told = true;
+        self.reported = true;
         Some(error)
     }
 
     /// The error that a sync must return. A sync reports each failure once, even if writes and closes have reported it.
-    pub fn tell_sync(&mut self, heard: &mut Heard) -> Option<Error> {
-        let error = self.tell_close(heard)?;
+    pub fn report_sync(&mut self, heard: &mut Heard) -> Option<Error> {
+        let error = self.report_close(heard)?;
         heard.by_syncs = self.count;
         Some(error)
     }
@@ -99,26 +100,34 @@ mod tests {
         Error::new(ErrorKind::Internal, text.to_owned())
     }
 
-    fn text(told: Option<Error>) -> Option<String> {
-        told.map(|error| error.message)
+    fn text(reported: Option<Error>) -> Option<String> {
+        reported.map(|error| error.message)
+    }
+
+    #[test]
+    fn failures_are_read_from_the_hand_over_state_of_0_6() {
+        let json = r#"{"count":1,"last":{"kind":"Private","message":"lost","hint":null},"told":true}"#;
+        let failures: Failures = serde_json::from_str(json).unwrap();
+        assert!(!failures.is_unreported());
+        assert_eq!(serde_json::to_string(&failures).unwrap(), json);
     }
 
     #[test]
     fn every_descriptor_is_told_once_by_a_sync() {
         let mut failures = Failures::default();
         let (mut first, mut second) = (failures.heard(), failures.heard());
-        assert!(failures.tell_sync(&mut first).is_none());
+        assert!(failures.report_sync(&mut first).is_none());
         failures.note(error("one"));
         for heard in [&mut first, &mut second] {
-            assert_eq!(text(failures.tell_sync(heard)).as_deref(), Some("one"));
-            assert!(failures.tell_sync(heard).is_none() && failures.tell_close(heard).is_none());
-            assert!(failures.tell_write(heard).is_none());
+            assert_eq!(text(failures.report_sync(heard)).as_deref(), Some("one"));
+            assert!(failures.report_sync(heard).is_none() && failures.report_close(heard).is_none());
+            assert!(failures.report_write(heard).is_none());
         }
-        assert!(failures.tell_sync(&mut failures.heard()).is_none(), "opened when it was known");
+        assert!(failures.report_sync(&mut failures.heard()).is_none(), "opened when it was known");
         failures.note(error("two"));
         failures.note(error("three"));
-        assert_eq!(text(failures.tell_sync(&mut first)).as_deref(), Some("three"));
-        assert!(failures.tell_sync(&mut first).is_none());
+        assert_eq!(text(failures.report_sync(&mut first)).as_deref(), Some("three"));
+        assert!(failures.report_sync(&mut first).is_none());
     }
 
     #[test]
@@ -126,8 +135,8 @@ mod tests {
         let mut failures = Failures::default();
         failures.note(error("one"));
         let (mut first, mut second) = (failures.heard(), failures.heard());
-        assert!(failures.tell_sync(&mut first).is_some() && failures.tell_sync(&mut second).is_some());
-        assert!(failures.tell_sync(&mut failures.heard()).is_none());
+        assert!(failures.report_sync(&mut first).is_some() && failures.report_sync(&mut second).is_some());
+        assert!(failures.report_sync(&mut failures.heard()).is_none());
     }
 
     /// Simulates one `write(2)`, which sends its pieces until one is refused. It fails only if the first piece is
@@ -139,7 +148,7 @@ mod tests {
         lost_behind: Option<usize>,
     ) -> Result<usize, Error> {
         for piece in 0..pieces {
-            if let Some(error) = failures.tell_write(heard) {
+            if let Some(error) = failures.report_write(heard) {
                 return if piece == 0 { Err(error) } else { Ok(piece) };
             }
             if lost_behind == Some(piece) {
@@ -161,8 +170,8 @@ mod tests {
             assert!(call(&mut failures, &mut heard, PIECES, None).is_err(), "lost behind {lost_behind}");
             let goes_on = (0..2).any(|_| call(&mut failures, &mut heard, PIECES, None).is_ok());
             assert!(goes_on, "refused a third time");
-            assert!(failures.tell_close(&heard).is_some() && failures.tell_sync(&mut heard).is_some());
-            assert!(failures.tell_close(&heard).is_none());
+            assert!(failures.report_close(&heard).is_some() && failures.report_sync(&mut heard).is_some());
+            assert!(failures.report_close(&heard).is_none());
         }
     }
 
@@ -179,9 +188,9 @@ mod tests {
         let mut failures = Failures::default();
         let mut heard = failures.heard();
         failures.note(error("one"));
-        assert!(failures.tell_close(&heard).is_some() && failures.tell_close(&heard).is_some());
-        assert!(failures.tell_write(&mut heard).is_some());
-        assert!(failures.tell_sync(&mut heard).is_some());
+        assert!(failures.report_close(&heard).is_some() && failures.report_close(&heard).is_some());
+        assert!(failures.report_write(&mut heard).is_some());
+        assert!(failures.report_sync(&mut heard).is_some());
     }
 
     #[test]
@@ -189,8 +198,8 @@ mod tests {
         let mut failures = Failures::default();
         let mut heard = failures.heard();
         failures.note(error("one"));
-        assert!(failures.tell_write(&mut heard).is_some());
-        assert!(failures.tell_write(&mut failures.heard()).is_some(), "a descriptor opened before anybody knew");
+        assert!(failures.report_write(&mut heard).is_some());
+        assert!(failures.report_write(&mut failures.heard()).is_some(), "a descriptor opened before anybody knew");
     }
 
     #[test]

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use dfs_client::{Dfs, OpenMode};
-use dfs_proto::limits::{COMMIT_EXTENTS_MAX, SEQUENCE_MAX};
+use dfs_proto::limits::{BATCH_STEPS_MAX, COMMIT_EXTENTS_MAX};
 use dfs_proto::{Attr, ErrorKind, InodeId, SetAttr, SetTime, Timestamp};
 
+use crate::delegated::{delegated_directory, rename, write};
 use crate::fake::Cluster;
-use crate::private::{private_directory, rename, write};
 use crate::{ROOT, behind, create, create_as, name, pattern, read_elsewhere};
 
 const LEN: u64 = 100;
@@ -42,7 +42,7 @@ async fn every_way_to_commit_bytes_syncs_them_first() {
     };
     tokio::time::timeout(Duration::from_secs(60), committed).await.expect("write-back never ran");
     assert!(all_synced(&cluster, unflushed.inode()), "write-back");
-    write(&dfs, private_directory(&dfs).await, "closed", &pattern(4, 100)).await.unwrap();
+    write(&dfs, delegated_directory(&dfs).await, "closed", &pattern(4, 100)).await.unwrap();
     dfs.sync_names().await.unwrap();
     assert!(all_synced(&cluster, cluster.namenode.files()["/own/closed"].inode), "a close in a private directory");
 }
@@ -51,7 +51,7 @@ async fn every_way_to_commit_bytes_syncs_them_first() {
 async fn crash_points(job: impl AsyncFnOnce(&Dfs, InodeId)) -> Vec<BTreeMap<String, Attr>> {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
     let dfs = cluster.client_with(behind()).await;
-    let directory = private_directory(&dfs).await;
+    let directory = delegated_directory(&dfs).await;
     *cluster.namenode.crash_points.lock() = Some(Vec::new());
     job(&dfs, directory).await;
     dfs.sync_names().await.unwrap();
@@ -81,13 +81,13 @@ async fn publish(dfs: &Dfs, directory: InodeId, number: usize) {
 #[tokio::test(start_paused = true)]
 async fn a_renamed_file_is_whole_at_every_crash_point_and_costs_no_request_of_its_own() {
     let points = crash_points(async |dfs, directory| {
-        for number in 0..SEQUENCE_MAX {
+        for number in 0..BATCH_STEPS_MAX {
             publish(dfs, directory, number).await;
         }
     })
     .await;
-    assert_eq!(whole_outputs(&points, LEN), SEQUENCE_MAX);
-    assert!(points.len() < SEQUENCE_MAX / 4, "{} requests", points.len());
+    assert_eq!(whole_outputs(&points, LEN), BATCH_STEPS_MAX);
+    assert!(points.len() < BATCH_STEPS_MAX / 4, "{} requests", points.len());
 }
 
 #[tokio::test(start_paused = true)]
@@ -107,7 +107,7 @@ async fn a_renamed_file_is_whole_at_every_crash_point_after_the_leader_refuses_i
     for refusal in [ErrorKind::StaleEpoch, ErrorKind::NoSpace] {
         let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
         let dfs = cluster.client_with(behind()).await;
-        let directory = private_directory(&dfs).await;
+        let directory = delegated_directory(&dfs).await;
         *cluster.namenode.crash_points.lock() = Some(Vec::new());
         // The first rename creates the name, and the second replaces it.
         for _ in 0..2 {
@@ -127,10 +127,10 @@ async fn a_renamed_file_is_whole_at_every_crash_point_after_the_leader_refuses_i
 async fn a_rejected_batch_is_sent_again_file_by_file_and_names_stay_behind_their_data() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
     let dfs = cluster.client_with(behind()).await;
-    let directory = private_directory(&dfs).await;
+    let directory = delegated_directory(&dfs).await;
     // The sender is busy with the first file until the others are queued, so they share a batch.
     write(&dfs, directory, "first", &pattern(1, 0)).await.unwrap();
-    let held = cluster.namenode.sequences.write().await;
+    let held = cluster.namenode.batches.write().await;
     let queue = async {
         for number in 0..5 {
             publish(&dfs, directory, number).await;
@@ -151,7 +151,7 @@ async fn a_rejected_batch_is_sent_again_file_by_file_and_names_stay_behind_their
 async fn a_rename_whose_data_is_rejected_fails_and_replaces_nothing() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
     let dfs = cluster.client_with(behind()).await;
-    let directory = private_directory(&dfs).await;
+    let directory = delegated_directory(&dfs).await;
     publish(&dfs, directory, 0).await;
     dfs.sync_names().await.unwrap();
     write(&dfs, directory, "tmp", &pattern(2, 2 * LEN as usize)).await.unwrap();
@@ -177,12 +177,12 @@ async fn a_truncation_follows_the_backup_copy_that_was_closed_before_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_file_that_a_later_sequence_removes_is_whole_until_then() {
+async fn a_file_that_a_later_batch_removes_is_whole_until_then() {
     let points = crash_points(async |dfs, directory| {
-        for number in 0..SEQUENCE_MAX {
+        for number in 0..BATCH_STEPS_MAX {
             publish(dfs, directory, number).await;
         }
-        for number in 1..SEQUENCE_MAX {
+        for number in 1..BATCH_STEPS_MAX {
             dfs.unlink(&ROOT, directory, &name(&format!("out{number}"))).await.unwrap();
         }
     })
@@ -226,7 +226,7 @@ async fn attributes_set_after_a_close_outlast_a_commit_that_is_sent_before_them(
         for text in ["set", "set and written"] {
             write(dfs, directory, text, &pattern(1, LEN as usize)).await.unwrap();
         }
-        for number in 0..SEQUENCE_MAX {
+        for number in 0..BATCH_STEPS_MAX {
             write(dfs, directory, &number.to_string(), &pattern(1, 0)).await.unwrap();
         }
         for text in ["set", "set and written"] {
@@ -273,7 +273,7 @@ async fn names_wait_for_closed_files_while_the_datanodes_accept_nothing() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
     let dfs =
         cluster.client_with(dfs_client::Options { hard: true, op_deadline: Duration::from_secs(1), ..behind() }).await;
-    let directory = private_directory(&dfs).await;
+    let directory = delegated_directory(&dfs).await;
     cluster.datanodes.iter().for_each(|node| node.faults.lock().refuse_appends = true);
     write(&dfs, directory, "file", &pattern(1, 100)).await.unwrap();
     write(&dfs, directory, "DONE", &pattern(1, 0)).await.unwrap();

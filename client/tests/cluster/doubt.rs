@@ -8,7 +8,7 @@ async fn the_cache_resumes_once_an_abandoned_change_can_no_longer_be_applied() {
     let namenode = &cluster.namenode;
     let _recalls = namenode.recalls();
     namenode.believed_ms.store(600_000, Ordering::SeqCst);
-    let dfs = cluster.client_with(Options { remember: true, ..Options::default() }).await;
+    let dfs = cluster.client_with(Options { cache_metadata: true, ..Options::default() }).await;
     let mode_once_cached = async || {
         let end = Instant::now() + Duration::from_secs(30);
         loop {

@@ -10,24 +10,24 @@ use std::time::Duration;
 use bytes::Bytes;
 use dfs_client::{ClusterConfig, Dfs, NodeAddr, Options, TlsFiles};
 use dfs_meta::inspect::query::{self, Asker};
-use dfs_meta::machine::command::{Body, Command, HolderChange, Reply};
+use dfs_meta::machine::command::{Command, HolderChange, Reply, StampedCommand};
 use dfs_meta::state::extents::ExtentSet;
 use dfs_meta::state::rows::{self, ChunkRow};
 use dfs_meta::{MemoryView, apply};
 use dfs_proto::frame_slice::FrameSlice;
+use dfs_proto::journal_record::RecordReader;
 use dfs_proto::limits::FRAME_MAX;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, Liveness};
 use dfs_proto::msg::backup::{BackupReply, BackupRequest};
+use dfs_proto::msg::caching::{Coverage, Invalidation, PartialReply};
 use dfs_proto::msg::calls::ServiceReply;
-use dfs_proto::msg::data::{AppendEvent, DataRequest, FRAME_HEADER_LEN, LocalDoor, ReadReply, append_item};
+use dfs_proto::msg::data::{AppendEvent, DataRequest, FRAME_HEADER_LEN, ReadReply, SameHostAccess, append_item};
 use dfs_proto::msg::meta::{
-    Answer, MetaReply, MetaRequest, Op, OpenedFile, Query, RenameMode, Revocation, RevocationDone,
+    Answer, InvalidateInodes, InvalidationAck, MetaReply, MetaRequest, Op, OpenedFile, Query, RenameMode,
 };
 use dfs_proto::msg::migration::{MigrationReply, MigrationRequest};
 use dfs_proto::msg::qualifier::Qualifier;
-use dfs_proto::msg::watches::{Coverage, Invalidation, PartialReply};
 use dfs_proto::msg::write_behind::SpaceReply;
-use dfs_proto::note::NoteReader;
 use dfs_proto::settings::Setting;
 use dfs_proto::{
     Access, Attr, Caller, CapabilityKey, ChunkId, ClusterId, Epoch, ErrorKind, Extent, FrameHeader, InodeId, NodeId,
@@ -135,7 +135,7 @@ impl Cluster {
     /// required number of replicas answer: those that have synced the least.
     pub fn roll_forward(&self, inode: InodeId) {
         let Some((chunk, version, row)) = self.namenode.journal_left(inode) else { return };
-        let mut notes = Vec::new();
+        let mut records = Vec::new();
         if let Some(row) = row {
             let replicas = self.datanodes[0].replicas.lock();
             let synced = |node: &NodeId| {
@@ -144,14 +144,14 @@ impl Cluster {
             };
             let mut answers: Vec<&[u8]> = row.replicas.iter().map(synced).collect();
             answers.sort_by_key(|bytes| bytes.len());
-            let told = answers[row.replicas.len() - 2.min(row.replicas.len())];
-            NoteReader::default().take(told, &mut |noted| notes.push(noted));
+            let post_op = answers[row.replicas.len() - 2.min(row.replicas.len())];
+            RecordReader::default().take(post_op, &mut |found| records.push(found));
         }
-        let current = notes.iter().filter(|noted| noted.note.version >= version);
-        let mtime = current.clone().map(|noted| noted.note.mtime).max();
-        let extents: ExtentSet = current.flat_map(|noted| noted.extents(chunk)).collect();
+        let current = records.iter().filter(|found| found.record.version >= version);
+        let mtime = current.clone().map(|found| found.record.mtime).max();
+        let extents: ExtentSet = current.flat_map(|found| found.extents(chunk)).collect();
         let extents = extents.iter().copied().collect();
-        self.namenode.apply(Body::RollForward { inode, chunk, version, extents, mtime }).unwrap();
+        self.namenode.apply(Command::RollForward { inode, chunk, version, extents, mtime }).unwrap();
     }
 
     /// The bytes that the datanodes store, counting each replica.
@@ -196,9 +196,9 @@ impl Handler for Seat {
         let Ok(request) = recv.recv::<MetaRequest>().await else { return };
         let request = match request {
             MetaRequest::PartialQuery { request } => *request,
-            MetaRequest::LookupAndOpen { session, life, caller, parent, name } => {
+            MetaRequest::LookupAndOpen { session, cache_stream, caller, parent, name } => {
                 opener = Some((session, caller.clone()));
-                MetaRequest::WatchedQuery { session, caller, query: Query::Lookup { parent, name }, life }
+                MetaRequest::CachingQuery { session, caller, query: Query::Lookup { parent, name }, cache_stream }
             }
             MetaRequest::Migration(MigrationRequest::FindCopy(_)) => {
                 return drop(send.send(&Ok::<_, WireError>(ServiceReply::Migration(MigrationReply::Copy(None)))).await);
@@ -246,20 +246,20 @@ impl Handler for Seat {
             }
             return;
         }
-        if matches!(request, MetaRequest::Mutate { op: Op::Sequence { .. }, life: None, .. }) {
-            drop(self.namenode.sequences.read().await);
+        if matches!(request, MetaRequest::Mutate { op: Op::Batch { .. }, cache_stream: None, .. }) {
+            drop(self.namenode.batches.read().await);
         }
         if let MetaRequest::Mutate { id, .. } = &request {
             self.namenode.first_writer.get_or_init(|| id.session);
             // The state that a client leaves if it dies before this request.
             self.namenode.crash_points.lock().iter_mut().for_each(|points| points.push(self.namenode.files()));
         }
-        if matches!(&request, MetaRequest::Mutate { op, life: None, .. } if commits(op)) {
+        if matches!(&request, MetaRequest::Mutate { op, cache_stream: None, .. } if commits(op)) {
             self.namenode.commits_waiting.fetch_add(1, Ordering::SeqCst);
             drop(self.namenode.commits.read().await);
             self.namenode.commits_waiting.fetch_sub(1, Ordering::SeqCst);
         }
-        if matches!(request, MetaRequest::Mutate { op: Op::RemoveTree { .. }, life: None, .. }) {
+        if matches!(request, MetaRequest::Mutate { op: Op::RemoveTree { .. }, cache_stream: None, .. }) {
             self.namenode.removals_seen.fetch_add(1, Ordering::SeqCst);
             drop(self.namenode.removals.read().await);
         }
@@ -268,20 +268,20 @@ impl Handler for Seat {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         if let MetaRequest::Renew { session }
-        | MetaRequest::Mutate { id: dfs_proto::RequestId { session, .. }, life: None, .. } = &request
+        | MetaRequest::Mutate { id: dfs_proto::RequestId { session, .. }, cache_stream: None, .. } = &request
         {
             while *self.namenode.unheard.lock() == Some(*session) {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         }
         let diverted = self.namenode.diverted.lock().clone();
-        if matches!(request, MetaRequest::Mutate { op: Op::SetAttr { .. }, life: None, .. })
+        if matches!(request, MetaRequest::Mutate { op: Op::SetAttr { .. }, cache_stream: None, .. })
             && let Some(diverted) = diverted
         {
             let _ = diverted.send((peer, request));
             return diverted.closed().await;
         }
-        let watches = matches!(request, MetaRequest::WatchStream { .. });
+        let watches = matches!(request, MetaRequest::OpenCacheStream { .. });
         let recalls = watches.then(|| self.namenode.recalls.lock().take()).flatten();
         if let Some(recalls) = recalls {
             // This runs until the client disconnects.
@@ -289,7 +289,7 @@ impl Handler for Seat {
             return;
         }
         match self.namenode.answer(peer, request) {
-            Ok(Some(reply @ MetaReply::Watched { .. })) => {
+            Ok(Some(reply @ MetaReply::CacheableAnswer { .. })) => {
                 let lookup = PartialReply { reply, coverage: Coverage::default() };
                 let Some((session, caller)) = opener else {
                     return drop(send.send(&Ok::<_, WireError>(lookup)).await);
@@ -310,14 +310,14 @@ async fn recall(
     send: &mut SendStream,
     recv: &mut RecvStream,
 ) -> Result<(), RpcError> {
-    send.send(&Ok::<_, WireError>(ServiceReply::Watching { life: 1 })).await?;
+    send.send(&Ok::<_, WireError>(ServiceReply::CacheStreamOpened { cache_stream: 1 })).await?;
     let mut number = 0;
     while let Some(directory) = recalls.recv().await {
         number += 1;
         let store = namenode.wants_stored.load(Ordering::SeqCst).into();
-        let revocation = Revocation { number, inodes: Vec::new(), recalled: vec![directory], store };
-        send.send(&Invalidation::from(revocation)).await?;
-        recv.recv::<RevocationDone>().await?;
+        let base = InvalidateInodes { number, inodes: Vec::new(), recalled: vec![directory], store };
+        send.send(&Invalidation::from(base)).await?;
+        recv.recv::<InvalidationAck>().await?;
     }
     Ok(())
 }
@@ -383,7 +383,7 @@ pub struct Namenode {
     pub commits: tokio::sync::RwLock<()>,
     pub commits_waiting: AtomicU32,
     /// While it is held, arriving batches of changes in delegated directories wait.
-    pub sequences: tokio::sync::RwLock<()>,
+    pub batches: tokio::sync::RwLock<()>,
     /// If it is `Some`, all files before each mutation.
     pub crash_points: Mutex<Option<Vec<BTreeMap<String, Attr>>>>,
     /// The next commits are refused with these errors, the last one first.
@@ -429,7 +429,7 @@ impl Namenode {
             held_while_serving: Mutex::default(),
             commits: tokio::sync::RwLock::new(()),
             commits_waiting: AtomicU32::new(0),
-            sequences: tokio::sync::RwLock::new(()),
+            batches: tokio::sync::RwLock::new(()),
             crash_points: Mutex::default(),
             commit_refusals: Mutex::default(),
             refused_file: Mutex::default(),
@@ -445,11 +445,11 @@ impl Namenode {
         let key = CapabilityKey { number: 1, secret: [7; 32] };
         let lease_ms = lease.as_millis() as u64;
         namenode
-            .apply(Body::Genesis { cluster: CLUSTER, default_replication: 3, min_copies: 2, lease_ms, key })
+            .apply(Command::Genesis { cluster: CLUSTER, default_replication: 3, min_copies: 2, lease_ms, key })
             .unwrap();
-        namenode.apply(Body::SetRules(dfs_meta::machine::rules::NEWEST)).unwrap();
+        namenode.apply(Command::SetRules(dfs_meta::machine::rules::NEWEST)).unwrap();
         for &(node, addr) in addrs {
-            namenode.apply(Body::PutDatanode { node, addr }).unwrap();
+            namenode.apply(Command::PutDatanode { node, addr }).unwrap();
         }
         namenode
     }
@@ -471,8 +471,8 @@ impl Namenode {
     pub fn files(&self) -> BTreeMap<String, Attr> {
         let (mut rows, mut files, mut session) = (self.rows.lock().clone(), BTreeMap::new(), SessionId(1));
         if rows::session(&rows, session).unwrap().is_none() {
-            let body = Body::OpenSession { description: String::new(), holder: NodeId(500) };
-            let applied = apply(&rows, &[Command { now: now(), body }]).unwrap();
+            let command = Command::OpenSession { description: String::new(), holder: NodeId(500) };
+            let applied = apply(&rows, &[StampedCommand { now: now(), command }]).unwrap();
             let [Ok(Reply::Session(grant))] = &applied.outcomes[..] else { panic!("{:?}", applied.outcomes) };
             session = grant.session;
             rows.write(applied.changes);
@@ -504,13 +504,13 @@ impl Namenode {
     }
 
     /// Whether a session has opened the stream for those recalls.
-    pub fn is_watched(&self) -> bool {
+    pub fn has_cache_stream(&self) -> bool {
         self.recalls.lock().is_none()
     }
 
     /// Whether the rows record the directory as delegated to a session.
-    pub fn is_private(&self, directory: InodeId) -> bool {
-        rows::inode(&*self.rows.lock(), directory).unwrap().unwrap().private().is_some()
+    pub fn is_delegated(&self, directory: InodeId) -> bool {
+        rows::inode(&*self.rows.lock(), directory).unwrap().unwrap().delegated_to().is_some()
     }
 
     pub fn has_journal(&self, inode: InodeId) -> bool {
@@ -535,7 +535,7 @@ impl Namenode {
     }
 
     pub fn set_delegations(&self, enabled: bool) {
-        self.apply(Body::SetSetting { setting: Setting::DirectoryDelegations, value: enabled.into() }).unwrap();
+        self.apply(Command::SetSetting { setting: Setting::DirectoryDelegations, value: enabled.into() }).unwrap();
     }
 
     /// The session that sent the first change. It need not be the first session, because a client whose `OpenSession`
@@ -546,11 +546,11 @@ impl Namenode {
 
     pub fn expire_all(&self) {
         let sessions = (1..100).map(SessionId).collect();
-        self.apply(Body::ExpireSessions { sessions }).unwrap();
+        self.apply(Command::ExpireSessions { sessions }).unwrap();
     }
 
     pub fn expire(&self, session: SessionId) {
-        self.apply(Body::ExpireSessions { sessions: vec![session] }).unwrap();
+        self.apply(Command::ExpireSessions { sessions: vec![session] }).unwrap();
     }
 
     /// The epoch of a chunk of this file, and its valid replicas.
@@ -563,13 +563,13 @@ impl Namenode {
     /// Cuts a sealed chunk off at the end of a frame, as if no disk had synced the rest.
     fn cut(&self, inode: InodeId, chunk: ChunkId, len: u32) {
         let (epoch, replicas) = self.chunk(inode, chunk);
-        self.apply(Body::CutChunk { chunk, epoch, len, replicas }).unwrap();
+        self.apply(Command::CutChunk { chunk, epoch, len, replicas }).unwrap();
     }
 
     /// Sessions are numbered from 1 in the order in which they were opened.
-    fn apply(&self, body: Body) -> Result<Reply, WireError> {
+    fn apply(&self, command: Command) -> Result<Reply, WireError> {
         let mut rows = self.rows.lock();
-        let applied = apply(&*rows, &[Command { now: now(), body }]).unwrap();
+        let applied = apply(&*rows, &[StampedCommand { now: now(), command }]).unwrap();
         rows.write(applied.changes);
         applied.outcomes.into_iter().next().unwrap()
     }
@@ -578,7 +578,7 @@ impl Namenode {
         let live = |_| Liveness::Live;
         Ok(Some(match request {
             MetaRequest::OpenSession { description } => {
-                match self.apply(Body::OpenSession { description, holder: peer.id })? {
+                match self.apply(Command::OpenSession { description, holder: peer.id })? {
                     Reply::Session(grant) => MetaReply::Session(grant),
                     other => panic!("{other:?}"),
                 }
@@ -619,8 +619,8 @@ impl Namenode {
                 *most = held.max(*most);
                 drop(most);
                 let placement = self.place(&op);
-                let body = self.command(id, acked_below, &caller, op, placement);
-                let Reply::Op(mut reply) = self.apply(body)? else { panic!("no reply") };
+                let command = self.command(id, acked_below, &caller, op, placement);
+                let Reply::Op(mut reply) = self.apply(command)? else { panic!("no reply") };
                 let asker = Asker { caller: &caller, session: id.session, holder: peer.id, now: now() };
                 query::sign_reply(&*self.rows.lock(), &asker, &mut reply, &live).unwrap();
                 let mut swallow = self.swallow.lock();
@@ -630,14 +630,14 @@ impl Namenode {
                 }
                 MetaReply::Mutated(reply)
             }
-            MetaRequest::WatchedQuery { session, caller, query, .. } => {
+            MetaRequest::CachingQuery { session, caller, query, .. } => {
                 let answer = self.answer_query(peer, session, &caller, query);
-                MetaReply::Watched { answer, valid_ms: self.believed_ms.load(Ordering::SeqCst) }
+                MetaReply::CacheableAnswer { answer, valid_ms: self.believed_ms.load(Ordering::SeqCst) }
             }
             MetaRequest::Query { session, caller, query } => {
                 MetaReply::Answer(self.answer_query(peer, session, &caller, query)?)
             }
-            MetaRequest::WatchStream { .. } => {
+            MetaRequest::OpenCacheStream { .. } => {
                 return Err(WireError::new(ErrorKind::Unavailable, "nobody is told of changes here"));
             }
             MetaRequest::Admin(AdminRequest::Backup(BackupRequest::SafeMode)) => {
@@ -683,7 +683,7 @@ impl Namenode {
         };
         let (rows, asker) = (self.rows.lock(), Asker { caller, session: *session, holder: peer.id, now: now() });
         let answer = query::answer(&*rows, &asker, query, &|_| Liveness::Live).unwrap();
-        !query::private_in_answer(&*rows, *session, query, &answer).unwrap().is_empty()
+        !query::delegated_in_answer(&*rows, *session, query, &answer).unwrap().is_empty()
     }
 
     fn answer_query(
@@ -710,7 +710,7 @@ impl Namenode {
         caller: &Caller,
         lookup: &MetaReply,
     ) -> Option<Box<OpenedFile>> {
-        let MetaReply::Watched { answer: Ok(Answer::Attr(attr)), .. } = lookup else { return None };
+        let MetaReply::CacheableAnswer { answer: Ok(Answer::Attr(attr)), .. } = lookup else { return None };
         let asker = Asker { caller, session, holder: peer.id, now: now() };
         let open = Query::Open { inode: attr.inode, read: true, write: false };
         let answer = query::answer(&*self.rows.lock(), &asker, &open, &|_| Liveness::Live).unwrap();
@@ -721,11 +721,18 @@ impl Namenode {
     /// Records that the session has closed these inodes.
     fn leave(&self, session: SessionId, inodes: Vec<InodeId>) -> Result<(), WireError> {
         let change = |inode| HolderChange { inode, leave: vec![session], join: Vec::new() };
-        self.apply(Body::Holders { changes: inodes.into_iter().map(change).collect() }).map(|_| ())
+        self.apply(Command::Holders { changes: inodes.into_iter().map(change).collect() }).map(|_| ())
     }
 
     /// Builds the command as a leader would if the requesting session, and no other, had every file open.
-    fn command(&self, id: RequestId, acked_below: u64, caller: &Caller, op: Op, placement: Vec<Vec<NodeId>>) -> Body {
+    fn command(
+        &self,
+        id: RequestId,
+        acked_below: u64,
+        caller: &Caller,
+        op: Op,
+        placement: Vec<Vec<NodeId>>,
+    ) -> Command {
         let caller = caller.clone();
         let name = match &op {
             Op::Unlink { parent, name, .. } => Some((*parent, name)),
@@ -736,9 +743,9 @@ impl Namenode {
             Some((parent, name)) => {
                 let expected = rows::dentry(&*self.rows.lock(), parent, name).unwrap().map(|entry| entry.inode);
                 let holders = vec![id.session];
-                Body::Removal { id, acked_below, caller, op, expected, holders, undecided: false }
+                Command::Removal { id, acked_below, caller, op, expected, holders, undecided: false }
             }
-            None => Body::Client { id, acked_below, caller, op, placement },
+            None => Command::Client { id, acked_below, caller, op, placement },
         }
     }
 
@@ -753,7 +760,7 @@ impl Namenode {
 
 fn commits(op: &Op) -> bool {
     match op {
-        Op::Sequence { steps } => steps.last().is_some_and(|step| commits(&step.op)),
+        Op::Batch { steps } => steps.last().is_some_and(|step| commits(&step.op)),
         op => matches!(op, Op::Commit { .. } | Op::CommitHashed { .. }),
     }
 }
@@ -975,7 +982,7 @@ impl Datanode {
             // This datanode has no chunk files, and speaks only QUIC.
             DataRequest::Local => {
                 let refusal = WireError::new(ErrorKind::NotSupported, "no other way");
-                send.send(&Err::<LocalDoor, _>(refusal)).await
+                send.send(&Err::<SameHostAccess, _>(refusal)).await
             }
             DataRequest::ReadDecoded { .. } => panic!("these tests have no stripes"),
             DataRequest::KeepOpen { .. } | DataRequest::Boot => panic!("no client sends this request here"),
@@ -1007,7 +1014,7 @@ fn now() -> Timestamp {
 
 fn commits_file(op: &Op, inode: InodeId) -> bool {
     match op {
-        Op::Sequence { steps } => steps.iter().any(|step| commits_file(&step.op, inode)),
+        Op::Batch { steps } => steps.iter().any(|step| commits_file(&step.op, inode)),
         Op::Commit { files, .. } | Op::CommitHashed { files, .. } => files.iter().any(|file| file.inode == inode),
         _ => false,
     }

@@ -38,7 +38,7 @@ async fn left_by(cluster: &Cluster, dfs: Dfs, session: SessionId, inode: InodeId
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_sync_waits_for_no_commit_and_what_it_promised_outlives_the_client() {
+async fn a_sync_waits_for_no_commit_and_what_it_acknowledged_outlives_the_client() {
     let cluster = Cluster::start(3).await;
     let dfs = cluster.client_with(behind()).await;
     let file = create(&dfs, "log").await;
@@ -88,7 +88,7 @@ async fn a_sync_waits_for_any_two_replicas_and_a_commit_for_all() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_promise_reaches_the_last_replica_when_the_others_fail_right_behind_it() {
+async fn an_acknowledged_write_reaches_the_last_replica_when_the_others_fail_right_after_it() {
     for survivor in 0..3 {
         let cluster = Cluster::start(3).await;
         let dfs = cluster.client_with(behind()).await;
@@ -178,7 +178,7 @@ async fn a_file_with_a_journal_can_be_asked_for_after_changes_of_leaders_though_
     for _ in 0..2 {
         // Dropping the old sender ends the stream.
         recall = cluster.namenode.recalls();
-        write_until(&|| cluster.namenode.is_watched(), "the client does not ask to be told").await;
+        write_until(&|| cluster.namenode.has_cache_stream(), "the client does not ask to be told").await;
     }
     recall.send(file.inode()).unwrap();
     write_until(&|| !cluster.namenode.has_journal(file.inode()), "the journal is kept").await;

@@ -14,9 +14,9 @@ use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace,
 use dfs_proto::{ErrorKind, InodeId, SessionId, SetAttr, SetTime, Timestamp};
 use tempfile::TempDir;
 
+use crate::delegated::{delegated_directory, rename, write};
 use crate::fake::Cluster;
 use crate::journal::sync_until_journaled;
-use crate::private::{private_directory, rename, write};
 use crate::{ROOT, behind, create, name, pattern, read_elsewhere};
 
 /// Short, so that a test can wait for its end.
@@ -65,7 +65,7 @@ impl Mount {
             lock_owners: holds_locks.then(|| Arc::downgrade(&owners)),
         };
         serve_mount(&dfs, info);
-        let mount = Mount { directory: private_directory(&dfs).await, dfs, recovery, _owners: owners };
+        let mount = Mount { directory: delegated_directory(&dfs).await, dfs, recovery, _owners: owners };
         for file in files {
             mount.write(file, file).await;
         }
@@ -128,7 +128,7 @@ async fn every_kind_of_pending_change_is_stored() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
     let mount = Mount::start(&cluster, &["first", "second", "saved", "removed", "patched"], false).await;
     let (dfs, directory) = (&mount.dfs, mount.directory);
-    let held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
+    let held = (cluster.namenode.batches.write().await, cluster.namenode.commits.write().await);
     for file in ["first", "second"] {
         mount.rename(file, "saved").await;
     }
@@ -163,7 +163,7 @@ async fn every_kind_of_pending_change_is_stored() {
 async fn a_batch_whose_reply_was_lost_is_not_applied_twice() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
     let mount = Mount::start(&cluster, &["log", "log.1"], false).await;
-    let held = cluster.namenode.sequences.write().await;
+    let held = cluster.namenode.batches.write().await;
     mount.write("new", "new").await;
     mount.rename("log.1", "log.2").await;
     mount.rename("log", "log.1").await;
@@ -228,7 +228,7 @@ async fn a_commit_whose_reply_was_lost_is_no_conflict_after_its_data_was_overwri
 async fn a_replay_stores_the_data_of_a_file_before_any_later_name() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
     let mount = Mount::start(&cluster, &[], false).await;
-    let held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
+    let held = (cluster.namenode.batches.write().await, cluster.namenode.commits.write().await);
     mount.write("tmp", "result").await;
     mount.rename("tmp", "out").await;
     mount.write("DONE", "done").await;
@@ -246,7 +246,7 @@ async fn a_replay_stores_the_data_of_a_file_before_any_later_name() {
 async fn a_replay_creates_no_name_until_the_datanodes_accept_data() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
     let mount = Mount::start(&cluster, &[], false).await;
-    let held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
+    let held = (cluster.namenode.batches.write().await, cluster.namenode.commits.write().await);
     mount.write("out", "result").await;
     cluster.datanodes.iter().for_each(|node| node.faults.lock().refuse_appends = true);
     cluster.namenode.expire(cluster.namenode.first_writer());
@@ -264,12 +264,12 @@ async fn a_replay_continues_after_its_own_session_has_expired() {
     for loses_reply in [false, true] {
         let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
         let (mount, namenode) = (Mount::start(&cluster, &[], false).await, &cluster.namenode);
-        let (sequences, commits) = (namenode.sequences.write().await, namenode.commits.write().await);
+        let (batches, commits) = (namenode.batches.write().await, namenode.commits.write().await);
         mount.write("tmp", "new text").await;
         mount.rename("tmp", "saved").await;
         mount.write("last", "last").await;
         namenode.expire(namenode.first_writer());
-        drop(sequences);
+        drop(batches);
         until("the replay creates a file", || namenode.files().contains_key("/own/tmp")).await;
         if loses_reply {
             until("the commit arrives", || namenode.commits_waiting.load(Ordering::SeqCst) > 0).await;
@@ -293,7 +293,7 @@ async fn a_replay_continues_after_its_own_session_has_expired() {
 async fn a_replay_stops_at_its_first_conflict_and_the_recovery_folder_has_the_rest() {
     let cluster = Cluster::start_with_lease(3, LEASE).await;
     let mount = Mount::start(&cluster, &["tmp", "saved", "removed"], false).await;
-    let held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
+    let held = (cluster.namenode.batches.write().await, cluster.namenode.commits.write().await);
     mount.write("earlier", "earlier").await;
     mount.rename("tmp", "saved").await;
     mount.write("later", "later").await;
@@ -321,7 +321,7 @@ async fn a_close_that_waits_during_an_outage_fails_only_after_a_conflict() {
     for (taken, text) in [("other", "ours"), ("new", "ours"), ("new", ""), ("earlier", "ours")] {
         let cluster = Cluster::start_with_lease(3, LEASE).await;
         let mount = Mount::start_default(&cluster, &["stored"]).await;
-        let held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
+        let held = (cluster.namenode.batches.write().await, cluster.namenode.commits.write().await);
         mount.rename("stored", "earlier").await;
         let outage = async {
             disconnect(&cluster).await;
@@ -344,7 +344,7 @@ async fn a_close_that_waits_during_an_outage_fails_only_after_a_conflict() {
 async fn the_next_close_and_the_next_sync_each_report_a_lost_name_once() {
     let cluster = Cluster::start_with_lease(3, LEASE).await;
     let mount = Mount::start_default(&cluster, &["tmp"]).await;
-    let held = cluster.namenode.sequences.write().await;
+    let held = cluster.namenode.batches.write().await;
     mount.rename("tmp", "out").await;
     disconnect(&cluster).await;
     drop(held);
@@ -362,19 +362,19 @@ async fn the_next_close_and_the_next_sync_each_report_a_lost_name_once() {
 async fn an_open_file_that_has_lost_its_name_is_a_conflict_and_affects_no_other() {
     let cluster = Cluster::start_with_lease(3, LEASE).await;
     let mount = Mount::start_default(&cluster, &["moved", "private"]).await;
-    let held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
-    let (moved, private) = (mount.open("moved").await, mount.open("private").await);
-    for file in [&moved, &private] {
+    let held = (cluster.namenode.batches.write().await, cluster.namenode.commits.write().await);
+    let (moved, delegated) = (mount.open("moved").await, mount.open("private").await);
+    for file in [&moved, &delegated] {
         file.write(0, Bytes::from("OURS")).await.unwrap();
     }
     disconnect(&cluster).await;
     drop(held);
     let other = cluster.client().await;
     rename(&other, mount.directory, "moved", "trash").await.unwrap();
-    chmod(&other, private.inode(), 0o600).await;
+    chmod(&other, delegated.inode(), 0o600).await;
     *cluster.namenode.unheard.lock() = None;
 
-    assert_eq!([moved.settle().await.is_ok(), private.settle().await.is_ok()], [false, true]);
+    assert_eq!([moved.settle().await.is_ok(), delegated.settle().await.is_ok()], [false, true]);
     assert!(mount.dfs.store_all().await.is_err());
     expect(&cluster, &[("trash", "moved"), ("private", "OURSate")]).await;
     assert_eq!(mount.kept()["/mnt/own/moved"], "OURS");
@@ -385,7 +385,7 @@ async fn a_replay_stores_no_data_before_an_earlier_change_of_attributes() {
     for is_closed in [false, true] {
         let cluster = Cluster::start_with_lease(3, Duration::from_secs(60)).await;
         let mount = Mount::start(&cluster, &["env"], false).await;
-        let held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
+        let held = (cluster.namenode.batches.write().await, cluster.namenode.commits.write().await);
         mount.write("first", "first").await;
         let files = [mount.open("env").await, mount.open("copy").await];
         for file in &files {
@@ -417,7 +417,7 @@ async fn a_replay_stores_no_data_before_an_earlier_change_of_attributes() {
 async fn a_conflict_is_found_whatever_its_time() {
     let cluster = Cluster::start_with_lease(3, Duration::from_secs(600)).await;
     let mount = Mount::start(&cluster, &["tmp", "saved", "removed", "closed"], false).await;
-    let held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
+    let held = (cluster.namenode.batches.write().await, cluster.namenode.commits.write().await);
     let closed = mount.dfs.lookup(&ROOT, mount.directory, &name("closed")).await.unwrap().inode;
     mount.dfs.unlink(&ROOT, mount.directory, &name("removed")).await.unwrap();
     mount.rename("tmp", "saved").await;
@@ -445,7 +445,7 @@ async fn nothing_is_replayed_after_the_mount_has_lost_a_lock() {
     let owner = LockOwner { space: LockSpace::Whole, number: 1 };
     let claim = LockClaim { owner, range: LockRange::ALL, mode: LockMode::Exclusive, process: 1 };
     mount.dfs.lock(mount.dfs.lock_session().await.unwrap(), inode, claim).await.unwrap();
-    let held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
+    let held = (cluster.namenode.batches.write().await, cluster.namenode.commits.write().await);
     mount.write("closed", "closed").await;
     let open = mount.dfs.open(&ROOT, inode, OpenMode::WRITE).await.unwrap();
     open.write(0, Bytes::from("late")).await.unwrap();
@@ -489,7 +489,7 @@ async fn data_is_not_stored_without_the_permissions_that_protect_it() {
     let check = async |on_directory: bool, mode: u16| {
         let cluster = Cluster::start_with_lease(3, LEASE).await;
         let mount = Mount::start(&cluster, &["public"], false).await;
-        let held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
+        let held = (cluster.namenode.batches.write().await, cluster.namenode.commits.write().await);
         let file = mount.dfs.lookup(&ROOT, mount.directory, &name("public")).await.unwrap().inode;
         let changed = if on_directory { mount.directory } else { file };
         chmod(&mount.dfs, changed, mode).await;
@@ -512,7 +512,7 @@ async fn data_is_not_stored_without_the_permissions_that_protect_it() {
 async fn a_file_is_not_replaced_after_its_backup_link_was_lost() {
     let cluster = Cluster::start_with_lease(3, LEASE).await;
     let mount = Mount::start(&cluster, &["old", "new"], false).await;
-    let held = cluster.namenode.sequences.write().await;
+    let held = cluster.namenode.batches.write().await;
     let old = mount.dfs.lookup(&ROOT, mount.directory, &name("old")).await.unwrap().inode;
     mount.dfs.link(&ROOT, old, mount.directory, &name("backup")).await.unwrap();
     mount.rename("new", "old").await;
@@ -530,7 +530,7 @@ const CREATED: Timestamp = Timestamp { secs: 1, nanos: 0 };
 /// A mount ends with two new files, and its session expires.
 async fn end_with_pending_files(cluster: &Cluster) -> Mount {
     let mount = Mount::start(cluster, &["stored"], false).await;
-    let _held = (cluster.namenode.sequences.write().await, cluster.namenode.commits.write().await);
+    let _held = (cluster.namenode.batches.write().await, cluster.namenode.commits.write().await);
     mount.write("kept", "kept").await;
     mount.write("taken", "ours").await;
     assert!(keep_pending(&mount.dfs, Some(CREATED)).await.unwrap().starts_with("4 acknowledged changes are kept"));

@@ -36,7 +36,8 @@ impl Set {
         writer.shutdown().await.unwrap();
         let _invalidations = cluster.namenode.recalls();
         cluster.namenode.believed_ms.store(600_000, Ordering::SeqCst);
-        let reader = cluster.client_with(Options { remember: true, readahead_max_bytes, ..Options::default() }).await;
+        let reader =
+            cluster.client_with(Options { cache_metadata: true, readahead_max_bytes, ..Options::default() }).await;
         // The first query opens the stream for invalidations.
         reader.getattr(&ROOT, InodeId::ROOT).await.unwrap();
         tokio::time::sleep(Duration::from_secs(1)).await;

@@ -168,11 +168,11 @@ impl Move<'_> {
 
     async fn check_settings(&self, source: &Side) -> Result<()> {
         let group = groups::handle_at(self.dfs, self.from.0).await?;
-        let governed = group.governed_directories().await?.into_iter().map(|(_, governed)| governed.directory);
+        let quota_domains = group.quota_domains().await?.into_iter().map(|(_, quota_domains)| quota_domains.directory);
         let scheduled = group.schedules(&Caller::ROOT).await?.into_iter().map(|schedule| schedule.directory);
         let (keys, revoked) = (self.dfs.keys().await?, self.dfs.revoked_keys().await?);
         let subtrees = keys.iter().filter(|key| !revoked.contains(&key.id)).filter_map(|key| key.scope.subtree);
-        let bound: HashSet<_> = governed.chain(scheduled).chain(subtrees).collect();
+        let bound: HashSet<_> = quota_domains.chain(scheduled).chain(subtrees).collect();
         match source.entries.values().find(|entry| bound.contains(&entry.attr.inode)) {
             Some(entry) => Err(refusal(&entry.path, "would lose its quota, policy, snapshot schedule or subtree key")),
             None => Ok(()),

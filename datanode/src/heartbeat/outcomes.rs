@@ -55,7 +55,7 @@ impl Outcomes {
     /// Adds an outcome, unless the same one is waiting.
     pub fn push(&self, mut outcome: Outcome) {
         if let Outcome::CopyFailed { reason, .. }
-        | Outcome::GatherFailed { reason, .. }
+        | Outcome::CompactionFailed { reason, .. }
         | Outcome::Bad { reason, .. }
         | Outcome::Encoded { fault: Some(reason), .. }
         | Outcome::StripeChecked { fault: Some(reason), .. }
@@ -117,7 +117,10 @@ impl Outcomes {
 fn is_pressing(outcome: &Outcome) -> bool {
     !matches!(
         outcome,
-        Outcome::Deleted { .. } | Outcome::Unwanted { .. } | Outcome::CopyFailed { .. } | Outcome::GatherFailed { .. }
+        Outcome::Deleted { .. }
+            | Outcome::Unwanted { .. }
+            | Outcome::CopyFailed { .. }
+            | Outcome::CompactionFailed { .. }
     )
 }
 
@@ -142,8 +145,8 @@ impl GroupOutcomes {
         | Outcome::Deleted { chunk, .. }
         | Outcome::Unwanted { chunk, .. }
         | Outcome::Short { chunk, .. }
-        | Outcome::Gathered { chunk, .. }
-        | Outcome::GatherFailed { chunk, .. }
+        | Outcome::Compacted { chunk, .. }
+        | Outcome::CompactionFailed { chunk, .. }
         | Outcome::JournalEnded { chunk, .. }
         | Outcome::Encoded { chunk, .. }
         | Outcome::Suspected { chunk, .. }
@@ -202,17 +205,17 @@ mod tests {
         assert_eq!(outcomes.pending().0[0], deleted(10));
         assert_eq!(outcomes.pending().0.len(), CARRIED_MAX);
         let outcomes = Outcomes::default();
-        let left = |chunk| Outcome::JournalEnded { chunk, epoch: Epoch(1), notes: Vec::new(), fault: None };
+        let left = |chunk| Outcome::JournalEnded { chunk, epoch: Epoch(1), records: Vec::new(), fault: None };
         (0..20).for_each(|chunk| outcomes.push(left(ChunkId(chunk))));
         assert_eq!(outcomes.pending().0.len(), JOURNALS_CARRIED_MAX);
         let outcomes = Outcomes::default();
         let (chunk, epoch, reason) = (ChunkId(1), Epoch(1), "ä".repeat(1000));
         outcomes.push(Outcome::Bad { chunk, epoch, reason: reason.clone() });
-        outcomes.push(Outcome::GatherFailed { chunk, epoch, reason });
+        outcomes.push(Outcome::CompactionFailed { chunk, epoch, reason });
         let (waiting, _) = outcomes.pending();
         assert_eq!(waiting.len(), 2);
         for outcome in waiting {
-            let (Outcome::Bad { reason, .. } | Outcome::GatherFailed { reason, .. }) = outcome else {
+            let (Outcome::Bad { reason, .. } | Outcome::CompactionFailed { reason, .. }) = outcome else {
                 panic!("another outcome")
             };
             assert!(reason.len() <= REASON_MAX);

@@ -184,7 +184,7 @@ impl Progress {
     fn holds(&self, open: &OpenChunk) -> (u32, u32, u32) {
         let written = self.written.load(Ordering::Acquire).min(self.behind_written.load(Ordering::Acquire));
         // The writer does not wait for the sync of a lazily synced replica.
-        let synced = if open.is_late() { written } else { open.synced() };
+        let synced = if open.is_lazy() { written } else { open.synced() };
         let synced = synced.min(self.behind_synced.load(Ordering::Acquire));
         (written, synced.min(written), self.syncs.load(Ordering::Acquire))
     }
@@ -201,7 +201,7 @@ impl Drop for Local {
 
 async fn open_local(node: &Arc<Node>, request: &Request) -> Result<Local, Failure> {
     let &Request { chunk, epoch, prompt, .. } = request;
-    let pace = if prompt == 0 { SyncPace::Late } else { SyncPace::Prompt };
+    let pace = if prompt == 0 { SyncPace::Lazy } else { SyncPace::Prompt };
     let open = node.store.blocking(move |store| store.create(chunk, epoch, pace).map(Local));
     disk(node.id(), WRITE_DEADLINE, open).await
 }
@@ -272,7 +272,7 @@ async fn write_local(
             let permit = if len > 0 { disk(node.id(), WRITE_DEADLINE, turn).await? } else { None };
             let ((wrote, written), (ends, ended)) = (oneshot::channel(), oneshot::channel::<()>());
             let (open, sync, previous) =
-                (local.0.clone(), job.syncs > 0 && !local.0.is_late(), previous.replace(ended));
+                (local.0.clone(), job.syncs > 0 && !local.0.is_lazy(), previous.replace(ended));
             let work = node.store.start_blocking(move |store| {
                 let _ends = ends;
                 if overlaps {
@@ -328,7 +328,7 @@ async fn finish_jobs(
                 // If this sync fails, the next one reports the error.
                 early = Some(tokio::task::spawn_blocking(move || drop(store.sync_open(&open))));
             }
-        } else if !local.0.is_late() {
+        } else if !local.0.is_lazy() {
             disk(node.id(), SYNC_DEADLINE, work).await?;
             node.meter.wrote(0, began);
         }

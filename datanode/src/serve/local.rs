@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, info_span, warn};
 
 use super::DataService;
-use super::door::{self, Room, Stranger};
+use super::same_host::{self, Room, Stranger};
 use crate::monitoring::events;
 use crate::node::Node;
 
@@ -37,7 +37,7 @@ const IDLE_DEADLINE: Duration = Duration::from_secs(600);
 /// Serves local peers until `stop`. Running streams then get `drain` to finish. If the datanode cannot listen, it runs
 /// without the socket.
 pub async fn run(service: Arc<DataService>, stop: CancellationToken, drain: Duration) {
-    let listener = match LocalListener::bind(&service.node.door.name) {
+    let listener = match LocalListener::bind(&service.node.same_host.name) {
         Ok(listener) => listener,
         Err(error) => {
             warn!(%error, "cannot listen on the local socket; clients on this host will use the network");
@@ -46,7 +46,7 @@ pub async fn run(service: Arc<DataService>, stop: CancellationToken, drain: Dura
     };
     let ended = stop.clone();
     let receive = move |stream, stranger| receive(service.clone(), stream, stranger, ended.clone());
-    door::keep(listener, ROOM, receive, stop, drain).instrument(info_span!("local")).await;
+    same_host::keep(listener, ROOM, receive, stop, drain).instrument(info_span!("local")).await;
 }
 
 /// Checks the peer's ticket, and then serves the use that it asks for.
@@ -57,7 +57,7 @@ async fn receive(
     stop: CancellationToken,
 ) -> Result<(), RpcError> {
     let LocalHello { ticket, wants } = within(HELLO_DEADLINE, stream.recv_at_most(HELLO_MAX)).await?;
-    let Some((_place, connection)) = stranger.enter(&service.node.door, &ticket) else { return Ok(()) };
+    let Some((_place, connection)) = stranger.enter(&service.node.same_host, &ticket) else { return Ok(()) };
     match wants {
         LocalUse::Files => {
             let files = serve_files(&service.node, connection.peer(), stream);

@@ -8,7 +8,7 @@ use dfs_proto::limits::{PATH_MAX, SHARD_PAGE_MAX};
 use dfs_proto::msg::data::{Manage, ManageReply};
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::{ErrorKind, Role, WireError, refusals};
-use dfs_rpc::{Connection, HomeError, SendStream, probe};
+use dfs_rpc::{Connection, DataDirError, SendStream, probe};
 use tracing::info;
 
 use crate::node::Node;
@@ -135,13 +135,15 @@ fn refusal(error: &VolumeError) -> WireError {
         | VolumeError::OtherForming(_) => ErrorKind::NotEmpty,
         VolumeError::Encryption(_) | VolumeError::NotJoined => ErrorKind::Unavailable,
         VolumeError::Only(_) | VolumeError::NotMounted(_) => ErrorKind::NotSupported,
-        VolumeError::Home(HomeError::NotOurs(_) | HomeError::Foreign { .. } | HomeError::InUse(_)) => {
+        VolumeError::DataDir(DataDirError::NotOurs(_) | DataDirError::Foreign { .. } | DataDirError::InUse(_)) => {
             ErrorKind::NotEmpty
         }
-        VolumeError::Home(HomeError::Io { source, .. }) if source.kind() == std::io::ErrorKind::PermissionDenied => {
+        VolumeError::DataDir(DataDirError::Io { source, .. })
+            if source.kind() == std::io::ErrorKind::PermissionDenied =>
+        {
             ErrorKind::AccessDenied
         }
-        VolumeError::Home(_) | VolumeError::Open(_) | VolumeError::Register(_) => ErrorKind::Internal,
+        VolumeError::DataDir(_) | VolumeError::Open(_) | VolumeError::Register(_) => ErrorKind::Internal,
     };
     WireError::new(kind, error.to_string())
 }

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::time::UNIX_EPOCH;
 
 use dfs_proto::{PeerIdentity, Role};
-use dfs_rpc::home::{identity_of, reassign};
-use dfs_rpc::{Home, HomeError};
+use dfs_rpc::data_dir::{identity_of, reassign};
+use dfs_rpc::{DataDir, DataDirError};
 use tracing::info;
 
 use super::register::Register;
@@ -33,14 +33,14 @@ impl Store {
             return Err(VolumeError::OtherDisk(dir.to_owned()));
         }
         // This fails while the owner uses the volume.
-        let home = Home::open(dir, owner)?;
-        let io = |source| HomeError::Io { path: dir.to_owned(), source };
-        if !home.contents().join("chunks").try_exists().map_err(io)? {
+        let data_dir = DataDir::open(dir, owner)?;
+        let io = |source| DataDirError::Io { path: dir.to_owned(), source };
+        if !data_dir.contents().join("chunks").try_exists().map_err(io)? {
             return Err(VolumeError::NoChunks(dir.to_owned()));
         }
         self.require_same_forming(dir)?;
         mark(dir).map_err(io)?;
-        reassign(home, me, if twin.is_some() { rand::random() } else { disk })?;
+        reassign(data_dir, me, if twin.is_some() { rand::random() } else { disk })?;
         info!(volume = %dir.display(), from = %owner.id, "volume adopted");
         Ok(())
     }

@@ -20,11 +20,11 @@ use super::chunks::Replica;
 use super::error::StoreError;
 use super::format::{Header, State};
 use super::volume::{Purpose, Volume};
-use super::{Store, late};
+use super::{Store, lazy_sync};
 use crate::clock;
 
 /// A volume with less free space than this takes no new chunk, because the writer would soon have to switch again.
-const NEW_CHUNK_ROOM: u64 = 4 << 20;
+const NEW_CHUNK_SPACE: u64 = 4 << 20;
 
 /// After this many bytes of direct writes, the store syncs without being asked. A disk must flush its own cache
 /// eventually, and accepts no writes meanwhile. At this size the flush is short enough for the streams' windows to
@@ -37,7 +37,7 @@ const PREALLOCATED_FROM: u32 = 4 << 20;
 const PREALLOCATED_MAX: u32 = 16 << 20;
 
 /// A volume with less free space than all append streams could preallocate does not preallocate.
-const PREALLOCATION_ROOM: u64 = crate::node::APPEND_STREAMS_MAX as u64 * PREALLOCATED_MAX as u64;
+const PREALLOCATION_SPACE: u64 = crate::node::APPEND_STREAMS_MAX as u64 * PREALLOCATED_MAX as u64;
 
 /// Verified frames that are not part of their chunk yet.
 pub struct Staged<'a> {
@@ -51,8 +51,8 @@ pub struct Staged<'a> {
 pub enum SyncPace {
     /// The writer requests each sync and waits for it.
     Prompt,
-    /// The store syncs lazily, when the volume is idle (`late`).
-    Late,
+    /// The store syncs lazily, when the volume is idle (`lazy_sync`).
+    Lazy,
 }
 
 /// A chunk that is open for appending, which it is only once in its life.
@@ -100,7 +100,7 @@ impl Store {
             return Err(StoreError::AlreadyHere(chunk));
         }
         let volume = &self.choose_volume(u64::from(CHUNK_MAX), Target::ANY)?;
-        volume.take_room(NEW_CHUNK_ROOM, Purpose::Data)?;
+        volume.take_space(NEW_CHUNK_SPACE, Purpose::Data)?;
         let path = volume.chunk_path(chunk);
         let header = Header::open(self.cluster, chunk, epoch);
         // A lazily synced replica must stay in the page cache, so it gets no direct writes.
@@ -154,7 +154,7 @@ impl Store {
         verify(open.chunk, frames, verified)?;
         let mut tail = open.tail.lock();
         let end = open.end_of(frames, tail.len)?;
-        open.volume.take_room(u64::from(end - tail.len), Purpose::Data)?;
+        open.volume.take_space(u64::from(end - tail.len), Purpose::Data)?;
         self.extend(open, &mut tail, &Staged { frames, is_written: false })?;
         self.write_ahead(open, &mut tail)?;
         Ok(end)
@@ -173,9 +173,9 @@ impl Store {
         verify(open.chunk, frames, verified)?;
         let _staging = open.staging.read();
         let end = open.end_of(frames, start.max(self.chunks.get(open.chunk).map_or(0, |replica| replica.len)))?;
-        open.volume.take_room(u64::from(end - start), Purpose::Data)?;
+        open.volume.take_space(u64::from(end - start), Purpose::Data)?;
         if end > open.preallocated.load(Ordering::Relaxed).max(PREALLOCATED_FROM)
-            && open.volume.free_bytes() >= PREALLOCATION_ROOM
+            && open.volume.free_bytes() >= PREALLOCATION_SPACE
         {
             let until = (end + end.min(PREALLOCATED_MAX)).min(CHUNK_MAX);
             open.preallocated.fetch_max(until, Ordering::Relaxed);
@@ -209,7 +209,7 @@ impl Store {
 
     /// Writes zeros after the appended bytes, if that speeds up the next syncs.
     fn write_ahead(&self, open: &OpenChunk, tail: &mut Tail) -> Result<(), StoreError> {
-        if open.is_late() || open.volume.free_bytes() < NEW_CHUNK_ROOM {
+        if open.is_lazy() || open.volume.free_bytes() < NEW_CHUNK_SPACE {
             return Ok(());
         }
         let Some(zeros) = tail.ahead.due(tail.frames, tail.len, tail.len - open.synced()) else { return Ok(()) };
@@ -242,7 +242,7 @@ impl Store {
             // this marker cannot be written, and `write` has then already handled the error for the volume.
             let mut tail = open.tail.lock();
             tail.ahead.note_sync(len - before);
-            let _ = self.write(&open.volume, || open.file.note_synced(tail.frames, len));
+            let _ = self.write(&open.volume, || open.file.record_synced(tail.frames, len));
         }
         Ok(open.synced())
     }
@@ -339,13 +339,15 @@ impl OpenChunk {
     }
 
     /// Whether this replica is synced lazily, so that the writer does not wait for its syncs.
-    pub fn is_late(&self) -> bool {
-        self.pace == SyncPace::Late
+    pub fn is_lazy(&self) -> bool {
+        self.pace == SyncPace::Lazy
     }
 
     fn rests(&self) -> bool {
         let unsynced = self.synced() < self.tail.lock().len;
-        self.is_late() && unsynced && late::may_rest(*self.synced_at.lock(), self.volume.last_append(), Instant::now())
+        self.is_lazy()
+            && unsynced
+            && lazy_sync::may_rest(*self.synced_at.lock(), self.volume.last_append(), Instant::now())
     }
 
     /// Records that the append stream has ended, for any reason. The chunk stays as it is until its seal order. This

@@ -244,7 +244,7 @@ impl ChunkFile {
 
     /// Writes a marker that `synced` bytes are synced into the slot of the next frame's index entry. The marker itself
     /// is not synced. It never overwrites an entry, because a synced entry must not be put at risk again.
-    pub fn note_synced(&self, frames: u32, synced: u32) -> io::Result<()> {
+    pub fn record_synced(&self, frames: u32, synced: u32) -> io::Result<()> {
         if frames == CHUNK_FRAMES_MAX {
             return Ok(());
         }

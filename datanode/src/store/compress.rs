@@ -62,7 +62,7 @@ impl Store {
         // A full volume may have space only for the compressed size.
         let mut incoming = self.begin_unreserved(&volume, chunk, old.epoch, old.len)?;
         let write = |bytes: &[u8], offset: u64| {
-            volume.take_room(bytes.len() as u64, Purpose::Compaction)?;
+            volume.take_space(bytes.len() as u64, Purpose::Compaction)?;
             self.write(&volume, || incoming.file.write_at(bytes, offset))
         };
         write(&source.entries(0, old.frames).map_err(|fault| StoreError::damaged(chunk, &fault))?, INDEX_START)?;

@@ -63,7 +63,7 @@ impl Store {
     }
 
     /// As `begin_copy`, for the result of a compaction.
-    pub fn begin_gathering(&self, chunk: ChunkId, epoch: Epoch, len: u32) -> Result<Incoming, StoreError> {
+    pub fn begin_compaction(&self, chunk: ChunkId, epoch: Epoch, len: u32) -> Result<Incoming, StoreError> {
         self.begin(chunk, epoch, len, Purpose::Compaction, Target::ANY)
     }
 
@@ -87,7 +87,7 @@ impl Store {
         purpose: Purpose,
     ) -> Result<Incoming, StoreError> {
         let claim = self.copying.claim(chunk).ok_or(StoreError::Copying(chunk))?;
-        volume.take_room(u64::from(len), purpose)?;
+        volume.take_space(u64::from(len), purpose)?;
         self.create_incoming(volume, claim, epoch, len)
     }
 
@@ -141,7 +141,7 @@ impl Store {
         }
         // Other writes may have used the space since the copy began, so this purges more trash. Without trash, the copy may
         // finish in the reserve.
-        _ = incoming.volume.take_room(u64::from(end - incoming.have), Purpose::Data);
+        _ = incoming.volume.take_space(u64::from(end - incoming.have), Purpose::Data);
         self.write(&incoming.volume, || incoming.file.write_frames(incoming.frames, &good, 0))?;
         (incoming.frames, incoming.have) = (incoming.frames + good.len() as u32, end);
         fault.map_or(Ok(()), Err)

@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use dfs_proto::PeerIdentity;
 use dfs_proto::msg::diagnose::Protection;
-use dfs_rpc::Home;
+use dfs_rpc::DataDir;
 use dfs_rpc::encryption::{Encryption, protection};
 use tracing::{info, warn};
 
@@ -40,15 +40,15 @@ impl Store {
 }
 
 /// `dfs cluster new` creates a volume before its machine and its key commands are known.
-pub(super) fn encrypt_if_empty(encryption: &Encryption, home: Home, me: PeerIdentity) -> io::Result<Home> {
-    let [chunks, trash, incoming] = ["chunks", "trash", "incoming"].map(|name| home.path().join(name));
-    if !encryption.is_missing_in(&home) || has_files(&chunks)? || has_files(&trash)? {
-        return Ok(home);
+pub(super) fn encrypt_if_empty(encryption: &Encryption, data_dir: DataDir, me: PeerIdentity) -> io::Result<DataDir> {
+    let [chunks, trash, incoming] = ["chunks", "trash", "incoming"].map(|name| data_dir.path().join(name));
+    if !encryption.is_missing_in(&data_dir) || has_files(&chunks)? || has_files(&trash)? {
+        return Ok(data_dir);
     }
-    let home = encryption.convert(home, me)?;
-    info!(volume = %home.path().display(), "empty volume encrypted");
+    let data_dir = encryption.convert(data_dir, me)?;
+    info!(volume = %data_dir.path().display(), "empty volume encrypted");
     [chunks, trash, incoming].iter().filter(|dir| dir.exists()).try_for_each(fs::remove_dir_all)?;
-    Ok(home)
+    Ok(data_dir)
 }
 
 pub(super) fn has_files(dir: &Path) -> io::Result<bool> {

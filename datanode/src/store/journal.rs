@@ -1,8 +1,8 @@
 //! Recovers the records that a vanished writer has left in a journal.
 
-use dfs_proto::limits::NOTED_RANGES_MAX;
+use dfs_proto::journal_record::{FoundRecord, RecordReader};
+use dfs_proto::limits::JOURNAL_RANGES_MAX;
 use dfs_proto::msg::session_journal::{LeftRecords, PENDING_BYTES_MAX};
-use dfs_proto::note::{NoteReader, Noted};
 use dfs_proto::{ChunkId, Epoch};
 
 use super::Store;
@@ -13,9 +13,9 @@ use super::volume::Volume;
 
 /// The journal records of a replica that accepts no more appends.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct LeftNotes {
+pub struct RecoveredRecords {
     /// The records in order. They and their data are synced.
-    pub notes: Vec<Noted>,
+    pub records: Vec<FoundRecord>,
     /// Why the list may be incomplete.
     pub fault: Option<String>,
 }
@@ -26,26 +26,26 @@ impl Store {
         &self,
         chunk: ChunkId,
         epoch: Epoch,
-        left: LeftNotes,
+        left: RecoveredRecords,
     ) -> Result<LeftRecords, StoreError> {
         let (mut records, mut room) = (Vec::new(), PENDING_BYTES_MAX as u64);
         // The client waits until older records are applied before it writes more than this limit, so those are not
         // needed.
-        for noted in left.notes.into_iter().rev() {
-            let Some(rest) = room.checked_sub(noted.note.bytes()) else { break };
+        for found in left.records.into_iter().rev() {
+            let Some(rest) = room.checked_sub(found.record.bytes()) else { break };
             room = rest;
-            let (mut steps, len) = (Vec::new(), noted.note.bytes() as u32);
-            let mut reader = self.reader(chunk, epoch, noted.at, len)?;
+            let (mut steps, len) = (Vec::new(), found.record.bytes() as u32);
+            let mut reader = self.reader(chunk, epoch, found.at, len)?;
             while let Some(batch) = reader.next_batch()? {
                 for (frame, bytes) in batch.iter() {
                     if !frame.matches(chunk, &bytes) {
                         return Ok(LeftRecords { chunk, records: Vec::new(), is_whole: false });
                     }
-                    steps.extend(bytes.iter().skip(noted.at.saturating_sub(frame.offset) as usize));
+                    steps.extend(bytes.iter().skip(found.at.saturating_sub(frame.offset) as usize));
                 }
             }
             steps.truncate(len as usize);
-            records.push((noted, steps));
+            records.push((found, steps));
         }
         records.reverse();
         Ok(LeftRecords { chunk, records, is_whole: left.fault.is_none() })
@@ -53,7 +53,7 @@ impl Store {
 
     /// Permanently ends the appends to an open chunk, syncs it, and returns the records whose file version is at least
     /// `version`.
-    pub fn end_journal(&self, chunk: ChunkId, epoch: Epoch, version: u64) -> Result<LeftNotes, StoreError> {
+    pub fn end_journal(&self, chunk: ChunkId, epoch: Epoch, version: u64) -> Result<RecoveredRecords, StoreError> {
         let _gate = self.gate(chunk);
         let writer = self.stop_writer(chunk);
         let replica = self.chunks.get(chunk).ok_or(StoreError::NotHere(chunk))?;
@@ -71,18 +71,18 @@ impl Store {
             }
         }
         let mut reader = self.reader(chunk, replica.epoch, 0, replica.whole)?;
-        let (mut found, mut notes, mut ranges) = (NoteReader::default(), Vec::new(), 0);
+        let (mut parser, mut records, mut ranges) = (RecordReader::default(), Vec::new(), 0);
         while let Some(batch) = reader.next_batch()? {
             for (frame, bytes) in batch.iter() {
                 if !frame.matches(chunk, &bytes) {
                     let fault = Some(format!("checksum mismatch in the frame at byte {}", frame.offset));
-                    return Ok(LeftNotes { notes, fault });
+                    return Ok(RecoveredRecords { records, fault });
                 }
-                found.take(&bytes, &mut |noted| {
+                parser.take(&bytes, &mut |found| {
                     // This allows one record beyond the writer's limit, because the last one may have had no effect.
-                    if noted.note.version >= version && ranges <= NOTED_RANGES_MAX {
-                        ranges += noted.note.ranges.len();
-                        notes.push(noted);
+                    if found.record.version >= version && ranges <= JOURNAL_RANGES_MAX {
+                        ranges += found.record.ranges.len();
+                        records.push(found);
                     }
                 });
             }
@@ -90,7 +90,7 @@ impl Store {
         let damaged = replica.state == State::Damaged && !replica.was_found_short();
         let fault =
             if damaged { Some("the replica is damaged".to_owned()) } else { cut_short(&volume, chunk, replica.whole) };
-        Ok(LeftNotes { notes, fault })
+        Ok(RecoveredRecords { records, fault })
     }
 }
 

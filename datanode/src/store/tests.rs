@@ -456,7 +456,7 @@ fn a_failed_sync_latches_the_volume_for_good() {
 async fn a_late_replica_is_synced_when_its_volume_is_quiet() {
     let rig = Rig::with_volumes(1);
     let store = rig.open();
-    let open = store.create(CHUNK, FIRST, SyncPace::Late).unwrap();
+    let open = store.create(CHUNK, FIRST, SyncPace::Lazy).unwrap();
     assert!(!store.rests(CHUNK), "there is nothing to sync");
     store.append(&open, &frames(CHUNK, &[100]), 0).unwrap();
     store.sync_due();

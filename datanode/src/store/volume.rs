@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use dfs_proto::limits::RESERVE_SHARE;
 use dfs_proto::msg::node::VolumeStatus;
 use dfs_proto::{ChunkId, Epoch};
-use dfs_rpc::{Home, encryption};
+use dfs_rpc::{DataDir, encryption};
 use parking_lot::Mutex;
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, StatVfsMountFlags, Timespec, Timestamps, UTIME_NOW, openat, renameat};
 use tokio::time::Instant;
@@ -44,7 +44,7 @@ pub struct Volume {
     /// Why the last attempt to unlock an absent volume failed.
     locked: Mutex<Option<String>>,
     /// Holds the directory's lock. It is `None` if the directory could not be opened, or is no longer in use.
-    home: Mutex<Option<Home>>,
+    data_dir: Mutex<Option<DataDir>>,
     /// The device and inode of the directory's `IDENTITY` when the volume was opened, or `None` if it was not opened.
     identity: Option<(u64, u64)>,
     /// It was missing or locked when the node started.
@@ -64,15 +64,15 @@ pub struct Volume {
     pub file_system: Option<String>,
     total_bytes: AtomicU64,
     /// The file system's free bytes at the last query, minus the bytes written since.
-    room_bytes: AtomicU64,
+    space_bytes: AtomicU64,
     pub trash: Trash,
     pub index: Index,
 }
 
 impl Volume {
     /// Opens a volume whose identity has been checked. It creates missing subdirectories and removes unfinished copies.
-    pub fn open(number: usize, home: Home, reserve_bytes: u64) -> io::Result<Volume> {
-        let (path, contents) = (home.path().to_owned(), home.contents());
+    pub fn open(number: usize, data_dir: DataDir, reserve_bytes: u64) -> io::Result<Volume> {
+        let (path, contents) = (data_dir.path().to_owned(), data_dir.contents());
         for folder in ["chunks", "incoming", "trash"] {
             let folder = contents.join(folder);
             fs::create_dir_all(&folder)?;
@@ -91,11 +91,12 @@ impl Volume {
             }
         }
         let identity = Some(identity_of(&path)?);
-        let home = Mutex::new(Some(home));
+        let data_dir = Mutex::new(Some(data_dir));
         let file_system = file_system_of(&path).ok();
-        let volume = Volume { home, identity, file_system, ..Volume::unopened(number, path, contents, reserve_bytes) };
+        let volume =
+            Volume { data_dir, identity, file_system, ..Volume::unopened(number, path, contents, reserve_bytes) };
         volume.index.open();
-        volume.refresh_room()?;
+        volume.refresh_space()?;
         Ok(volume)
     }
 
@@ -141,7 +142,7 @@ impl Volume {
             path,
             contents,
             locked: Mutex::new(None),
-            home: Mutex::new(None),
+            data_dir: Mutex::new(None),
             identity: None,
             is_absent: false,
             scanned: AtomicBool::new(false),
@@ -153,7 +154,7 @@ impl Volume {
             reserve_bytes,
             file_system: None,
             total_bytes: AtomicU64::new(0),
-            room_bytes: AtomicU64::new(0),
+            space_bytes: AtomicU64::new(0),
         }
     }
 
@@ -256,7 +257,7 @@ impl Volume {
 
     /// Unlocks a failed volume's directory, so that it can be opened again.
     pub fn release(&self) {
-        self.home.lock().take();
+        self.data_dir.lock().take();
     }
 
     /// Checks that the directory is still the one that was opened, and is writable. A disk that was pulled or unmounted
@@ -316,7 +317,7 @@ impl Volume {
 
     /// The bytes available for new frames. This includes the trash, which is purged when space is needed.
     pub fn free_bytes(&self) -> u64 {
-        let free = self.room_bytes.load(Ordering::Relaxed) + self.trash.bytes();
+        let free = self.space_bytes.load(Ordering::Relaxed) + self.trash.bytes();
         if self.failed.get().is_some() { 0 } else { free.saturating_sub(self.reserve()) }
     }
 
@@ -327,27 +328,27 @@ impl Volume {
     }
 
     /// Reserves `bytes` of free space, and purges the trash if necessary.
-    pub fn take_room(&self, bytes: u64, purpose: Purpose) -> Result<(), StoreError> {
+    pub fn take_space(&self, bytes: u64, purpose: Purpose) -> Result<(), StoreError> {
         let reserve = match purpose {
             Purpose::Data => self.reserve(),
             Purpose::Compaction => 0,
         };
-        let take = |room: u64| (room >= reserve + bytes).then(|| room - bytes);
-        if self.room_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
+        let take = |space: u64| (space >= reserve + bytes).then(|| space - bytes);
+        if self.space_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
             return Ok(());
         }
-        self.make_room(reserve + bytes).map_err(|source| StoreError::Io { what: "freeing disk space", source })?;
-        match self.room_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, take) {
+        self.make_space(reserve + bytes).map_err(|source| StoreError::Io { what: "freeing disk space", source })?;
+        match self.space_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, take) {
             Ok(_) => Ok(()),
             Err(_) => Err(StoreError::NoSpace),
         }
     }
 
     /// Queries the file system's free space.
-    pub fn refresh_room(&self) -> io::Result<()> {
+    pub fn refresh_space(&self) -> io::Result<()> {
         let stat = rustix::fs::statvfs(&self.path)?;
         self.total_bytes.store(stat.f_blocks * stat.f_frsize, Ordering::Relaxed);
-        self.room_bytes.store(stat.f_bavail * stat.f_frsize, Ordering::Relaxed);
+        self.space_bytes.store(stat.f_bavail * stat.f_frsize, Ordering::Relaxed);
         Ok(())
     }
 
@@ -376,21 +377,21 @@ impl Volume {
         }
         if freed > 0 {
             // `free_bytes` counted these bytes as trash, and must now count them as free on the file system.
-            self.refresh_room()?;
+            self.refresh_space()?;
         }
         Ok(freed)
     }
 
     /// Empties the trash, oldest first, until `bytes` are free.
-    fn make_room(&self, bytes: u64) -> io::Result<()> {
+    fn make_space(&self, bytes: u64) -> io::Result<()> {
         loop {
-            self.refresh_room()?;
-            if self.room_bytes.load(Ordering::Relaxed) >= bytes {
+            self.refresh_space()?;
+            if self.space_bytes.load(Ordering::Relaxed) >= bytes {
                 return Ok(());
             }
             if self.trash.purge_oldest(u64::MAX)?.is_none() {
                 // Another thread may have purged the last file meanwhile.
-                return self.refresh_room();
+                return self.refresh_space();
             }
         }
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use dfs_proto::ChunkId;
 use dfs_proto::class::Class;
 use dfs_rpc::encryption::EncryptionError;
-use dfs_rpc::{Home, HomeError};
+use dfs_rpc::{DataDir, DataDirError};
 use tracing::{info, warn};
 
 use super::choice::Target;
@@ -50,7 +50,7 @@ pub enum VolumeError {
     #[error("this datanode cannot adopt a volume before it has reached a namenode")]
     NotJoined,
     #[error(transparent)]
-    Home(#[from] HomeError),
+    DataDir(#[from] DataDirError),
     #[error(transparent)]
     Encryption(#[from] EncryptionError),
     #[error("cannot open the volume: {0}")]
@@ -72,7 +72,7 @@ pub struct Late {
 pub enum Moved {
     Yes,
     /// No other volume has enough space.
-    NoRoom,
+    NoSpace,
     /// It was found damaged.
     Damaged(String),
     /// It is not sealed, or was changed or deleted meanwhile.
@@ -113,11 +113,11 @@ impl Store {
         }
         if let Some(known) = register.known(dir).filter(|known| !known.retired).cloned() {
             // The volume has failed before. The same disk may return, but another disk must not be mistaken for it.
-            let home = Home::open(dir, config.identity())?;
-            if format!("{:016x}", home.disk()) != known.disk {
+            let data_dir = DataDir::open(dir, config.identity())?;
+            if format!("{:016x}", data_dir.disk()) != known.disk {
                 return Err(VolumeError::OtherDisk(dir.to_owned()));
             }
-            drop(home);
+            drop(data_dir);
             register.change(dir, |known| (known.failed, known.draining) = (None, false))?;
         } else if matches!(dir.try_exists(), Ok(false)) {
             // Creating it would put the volume on whichever disk holds its parent.
@@ -267,12 +267,12 @@ impl Store {
             }
             let known_disk = known.disk.clone();
             // This creates the volume if the directory is empty, and refuses a directory with other content.
-            let home = match prepared.create_or_open(dir, config.identity()) {
+            let data_dir = match prepared.create_or_open(dir, config.identity()) {
                 // This process holds the lock, so the failed disk is still there.
-                Err(HomeError::InUse(dir)) => return Err(VolumeError::SameDisk(dir)),
+                Err(DataDirError::InUse(dir)) => return Err(VolumeError::SameDisk(dir)),
                 other => other?,
             };
-            if format!("{:016x}", home.disk()) == known_disk {
+            if format!("{:016x}", data_dir.disk()) == known_disk {
                 return Err(VolumeError::SameDisk(dir.to_owned()));
             }
             register.forget(dir)?;
@@ -338,7 +338,7 @@ impl Store {
 
     fn move_to(&self, chunk: ChunkId, replica: Replica, target: Target<'_>) -> Result<Moved, StoreError> {
         let mut incoming = match self.begin(chunk, replica.epoch, replica.len, Purpose::Data, target) {
-            Err(StoreError::NoSpace) => return Ok(Moved::NoRoom),
+            Err(StoreError::NoSpace) => return Ok(Moved::NoSpace),
             other => other?,
         };
         let file = ChunkFile::open_read_only(&self.volume_of(&replica).chunk_path(chunk), chunk)
@@ -359,7 +359,7 @@ impl Store {
                 Err(error @ (StoreError::WrongDigest { .. } | StoreError::NotContiguous { .. })) => {
                     return Ok(self.damaged_on_the_way(chunk, &replica, incoming.have(), &error.to_string()));
                 }
-                Err(StoreError::NoSpace) => return Ok(Moved::NoRoom),
+                Err(StoreError::NoSpace) => return Ok(Moved::NoSpace),
                 Err(error) => return Err(error),
             }
         }

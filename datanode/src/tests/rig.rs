@@ -352,11 +352,11 @@ impl Rig {
 
     pub async fn append_to(&self, chunk: ChunkId, nodes: Vec<ReplicaAt>, capability: Capability) -> AppendStream {
         let prompt = nodes.len() as u8;
-        self.append_late(chunk, nodes, capability, prompt).await
+        self.append_lazily(chunk, nodes, capability, prompt).await
     }
 
     /// Only the first `prompt` nodes sync when they are asked to.
-    pub async fn append_late(
+    pub async fn append_lazily(
         &self,
         chunk: ChunkId,
         nodes: Vec<ReplicaAt>,

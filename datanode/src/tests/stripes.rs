@@ -3,7 +3,7 @@
 use dfs_proto::msg::data::DataRequest;
 use dfs_proto::msg::stripes::{MemberAt, StripeLayout, StripeTicket};
 
-use super::gather::{content, seal};
+use super::compaction::{content, seal};
 use super::*;
 
 /// Member `n` is on datanode `n + 1`. The first is longer than a window and ends inside a block.

@@ -120,7 +120,7 @@ impl Connection {
         }));
         let (fuse, root, known) = (session.as_fd().try_clone_to_owned()?, fs.root.clone(), fs.known.clone());
         let reads = fs.page_locks.clone();
-        fs.set_take_back(Box::new(move |inode| {
+        fs.set_invalidator(Box::new(move |inode| {
             reads.overtake(inode);
             let node = if inode == root.get() { INodeNo::ROOT } else { convert::node(inode) };
             // The kernel cannot have forgotten an inode while a reply with it is on its way.

@@ -162,7 +162,7 @@ impl Fs {
             let set = SetAttr { mode: Some(mode & !privilege(mode)), ..SetAttr::default() };
             self.dfs.setattr(&who.acting_as(self.privileged_for(attr)), attr.inode, set, None).await?;
             // The kernel has sent only a write, and does not know that the mode has changed.
-            self.dfs.take_back(attr.inode).await;
+            self.dfs.invalidate(attr.inode).await;
         }
         Ok(())
     }

@@ -91,7 +91,7 @@ impl Fs {
     pub(super) async fn distrust_cache_if_shared(&self, inode: InodeId) {
         if !tokens::has_token(&self.dfs, inode, Use::READ_ALL) {
             self.open_inodes.changed(inode);
-            self.dfs.take_back(inode).await;
+            self.dfs.invalidate(inode).await;
         }
     }
 }

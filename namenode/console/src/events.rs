@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 
 use dfs_proto::InodeId;
-use dfs_proto::msg::admin::{Duty, Liveness};
+use dfs_proto::msg::admin::{AdminState, Liveness};
 use serde::{Deserialize, Serialize};
 
 use crate::source::{Datanode, Lead, Observation};
@@ -144,13 +144,13 @@ fn datanode(before: Option<&Datanode>, now: &Datanode) -> Vec<Change> {
         (Liveness::Suspect | Liveness::Dead | Liveness::Leaving, Liveness::Live) => note(Level::Ok, "is live again"),
         _ => {}
     }
-    if before.duty != now.duty {
-        let what = match now.duty {
-            Duty::Serving => "is back in service",
-            Duty::Maintenance { .. } => "entered maintenance",
-            Duty::Decommissioning { .. } => "is being decommissioned",
-            Duty::Decommissioned { .. } => "is decommissioned",
-            Duty::Removing { .. } | Duty::Removed { .. } => "is being removed",
+    if before.admin_state != now.admin_state {
+        let what = match now.admin_state {
+            AdminState::Serving => "is back in service",
+            AdminState::Maintenance { .. } => "entered maintenance",
+            AdminState::Decommissioning { .. } => "is being decommissioned",
+            AdminState::Decommissioned { .. } => "is decommissioned",
+            AdminState::Removing { .. } | AdminState::Removed { .. } => "is being removed",
         };
         note(Level::Info, what);
     }

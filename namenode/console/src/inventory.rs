@@ -4,7 +4,7 @@ use dfs_proto::msg::backup::{BACKUPS_MAX, BackupInfo};
 use dfs_proto::msg::history::{Overview, Schedule, Snapshot};
 use dfs_proto::msg::keys::{EXPIRY_WARNING_S, expires_soon};
 use dfs_proto::msg::owners::OwnerUsage;
-use dfs_proto::msg::policy::Governed;
+use dfs_proto::msg::policy::QuotaDomain;
 use dfs_proto::{NodeId, Role, Timestamp};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -34,7 +34,7 @@ pub struct Quotas {
     /// The number of directories with a quota.
     pub total: u64,
     /// The fullest of them first, with their paths.
-    pub fullest: Vec<(Vec<u8>, Governed)>,
+    pub fullest: Vec<(Vec<u8>, QuotaDomain)>,
 }
 
 /// A run of a full backup, as the cluster has recorded it.
@@ -75,8 +75,8 @@ pub fn certificates(seen: &Observation, mut all: Vec<Certificate>, logged_in: bo
 }
 
 pub fn quotas(Quotas { total, fullest }: &Quotas, logged_in: bool) -> Value {
-    let row = |(path, one): &(Vec<u8>, Governed)| {
-        let Governed { directory, quota, usage, counting, .. } = one;
+    let row = |(path, one): &(Vec<u8>, QuotaDomain)| {
+        let QuotaDomain { directory, quota, usage, counting, .. } = one;
         json!({
             "inode": directory.to_string(), "path": logged_in.then(|| String::from_utf8_lossy(path)),
             "bytes": {"used": usage.bytes, "limit": quota.bytes}, "files": {"used": usage.files, "limit": quota.files},

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use dfs_proto::Timestamp;
-use dfs_proto::msg::admin::Duty;
+use dfs_proto::msg::admin::AdminState;
 use serde::Serialize;
 
 use crate::estimate::estimate;
@@ -212,11 +212,11 @@ fn work_of(node: &Datanode) -> Vec<Work> {
         }
     };
     let mut all = Vec::new();
-    match node.duty {
-        Duty::Decommissioning { since, bytes, .. } => all.push(emptying("Decommission", since, bytes)),
-        Duty::Decommissioned { since } => all.push(Work { left: 0, ..emptying("Decommission", since, 0) }),
-        Duty::Removing { since, bytes, .. } => all.push(emptying("Removal", since, bytes)),
-        Duty::Serving | Duty::Maintenance { .. } | Duty::Removed { .. } => {}
+    match node.admin_state {
+        AdminState::Decommissioning { since, bytes, .. } => all.push(emptying("Decommission", since, bytes)),
+        AdminState::Decommissioned { since } => all.push(Work { left: 0, ..emptying("Decommission", since, 0) }),
+        AdminState::Removing { since, bytes, .. } => all.push(emptying("Removal", since, bytes)),
+        AdminState::Serving | AdminState::Maintenance { .. } | AdminState::Removed { .. } => {}
     }
     if !node.is_live() {
         return all;
@@ -301,12 +301,12 @@ mod tests {
     fn a_new_leader_knows_how_far_a_decommission_is_and_a_cancelled_one_does_not_finish() {
         let (mut jobs, mut seen) = (Jobs::default(), cluster(4, 30));
         let since = Timestamp { secs: seen.at_ms as i64 / 1000 - 60, nanos: 0 };
-        seen.datanodes[1].duty = Duty::Decommissioning { since, chunks: 10, bytes: 1000 };
+        seen.datanodes[1].admin_state = AdminState::Decommissioning { since, chunks: 10, bytes: 1000 };
         seen.datanodes[1].held = Some(Drain { chunks: 4, bytes: 400, open: 0 });
         jobs.update(&seen);
         let job = &jobs.running[0];
         assert_eq!((job.title.as_str(), job.done, job.left, job.elapsed_ms), ("Decommission of dn2", 600, 400, 60_000));
-        seen.datanodes[1].duty = Duty::Serving;
+        seen.datanodes[1].admin_state = AdminState::Serving;
         assert!(jobs.update(&seen).is_empty() && jobs.running.is_empty());
     }
 }

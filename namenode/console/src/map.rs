@@ -11,7 +11,7 @@ use crate::estimate::estimate;
 use crate::events::Kind;
 use crate::jobs::REPAIR;
 use crate::record::Record;
-use crate::source::{Datanode, Observation, Transfer, duty_name, state_name};
+use crate::source::{Datanode, Observation, Transfer, admin_state_name, state_name};
 
 const ROUTES_MAX: usize = 1000;
 const EVENTS_SHOWN: usize = 6;
@@ -54,7 +54,7 @@ pub fn map(seen: &Observation, record: &Record) -> Value {
         let chunks = estimate.as_ref().map(|estimate| estimate.by_node.get(&node.node).copied().unwrap_or_default());
         json!({
             "node": node.node, "name": node.name(), "rack": node.rack, "state": state_name(node.liveness),
-            "duty": duty_name(node.duty), "silent_ms": node.silent_ms, "slow": node.slow,
+            "duty": admin_state_name(node.admin_state), "silent_ms": node.silent_ms, "slow": node.slow,
             "failed_disks": node.volumes.iter().filter(|volume| volume.failed.is_some()).count(),
             "replicas": node.replicas(), "bytes": node.held.map(|held| held.bytes), "chunks": chunks,
             "incoming": incoming.get(&node.node).unwrap_or(&0),

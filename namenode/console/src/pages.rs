@@ -16,7 +16,7 @@ use crate::events::{Event, Kind};
 use crate::history::Rates;
 use crate::inventory::Quotas;
 use crate::record::Record;
-use crate::source::{Datanode, HealthInput, Namenode, Observation, Reason, duty_name, state_name};
+use crate::source::{Datanode, HealthInput, Namenode, Observation, Reason, admin_state_name, state_name};
 
 const CLIENTS_SHOWN: usize = 500;
 const FINISHED_SHOWN: usize = 20;
@@ -92,9 +92,9 @@ pub fn nodes(seen: &Observation, input: &HealthInput, record: &Record) -> Value 
         let report = node.report.as_ref();
         json!({
             "node": node.node, "name": node.name(), "addr": node.addr, "rack": node.rack,
-            "state": state_name(node.liveness), "duty": duty_name(node.duty), "silent_ms": node.silent_ms,
+            "state": state_name(node.liveness), "duty": admin_state_name(node.admin_state), "silent_ms": node.silent_ms,
             "version": report.map(|report| &report.version), "trash_bytes": report.map(|report| report.trash_bytes),
-            "replicas": node.replicas(), "sync_ms": (node.pace.syncs > 0).then_some(node.pace.sync_ms),
+            "replicas": node.replicas(), "sync_ms": (node.sync_latency.syncs > 0).then_some(node.sync_latency.sync_ms),
             "slow": node.slow, "skew_ms": node.skew_ms, "disks": disks(node),
             "failed_disks": node.volumes.iter().filter(|volume| volume.failed.is_some()).count(),
         })

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use dfs_proto::InodeId;
-use dfs_proto::msg::policy::Governed;
+use dfs_proto::msg::policy::QuotaDomain;
 use serde::Serialize;
 
 use crate::events::{Event, Kind, Level};
@@ -21,12 +21,12 @@ pub enum Alert {
 }
 
 /// A limit of 0 closes a directory on purpose, and does not count.
-fn percent(Governed { quota, usage, .. }: &Governed) -> u128 {
+fn percent(QuotaDomain { quota, usage, .. }: &QuotaDomain) -> u128 {
     let of = |used: u64, limit: Option<u64>| (100 * u128::from(used)).checked_div(limit?.into());
     of(usage.bytes, quota.bytes).max(of(usage.files, quota.files)).unwrap_or(0)
 }
 
-pub fn alert(one: &Governed) -> Option<Alert> {
+pub fn alert(one: &QuotaDomain) -> Option<Alert> {
     match percent(one) {
         100.. => Some(Alert::Full),
         NEARLY_FULL_PERCENT.. => Some(Alert::NearlyFull),
@@ -39,7 +39,7 @@ pub fn alert(one: &Governed) -> Option<Alert> {
 pub struct Logged(BTreeMap<InodeId, Alert>);
 
 impl Logged {
-    pub fn update(&mut self, fullest: &[(Vec<u8>, Governed)], at_ms: u64) -> Vec<Event> {
+    pub fn update(&mut self, fullest: &[(Vec<u8>, QuotaDomain)], at_ms: u64) -> Vec<Event> {
         let (before, mut events) = (std::mem::take(&mut self.0), Vec::new());
         for (_, one) in fullest {
             let was = before.get(&one.directory).copied();
@@ -70,7 +70,7 @@ mod tests {
         let (mut logged, quota) = (Logged::default(), Quota { bytes: Some(100), files: Some(0) });
         let update = |&bytes: &u64| {
             let usage = Usage { bytes, files: 1, ..Usage::default() };
-            let one = Governed { directory: InodeId(7), quota, policy: Policy::default(), usage, counting: false };
+            let one = QuotaDomain { directory: InodeId(7), quota, policy: Policy::default(), usage, counting: false };
             logged.update(&[(b"/team".to_vec(), one)], bytes)
         };
         uses.iter().flat_map(update).collect()

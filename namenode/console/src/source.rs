@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use dfs_proto::msg::activity::{Activity, DatanodeReport};
 use dfs_proto::msg::admin::{
-    BalanceStatus, ChunkHealth, ClientStatus, CompactionStatus, Drain, Duty, FileInfo, Liveness, NamenodeDisk,
+    AdminState, BalanceStatus, ChunkHealth, ClientStatus, CompactionStatus, Drain, FileInfo, Liveness, NamenodeDisk,
     RepairStatus, Status,
 };
 use dfs_proto::msg::backup::{BackupInfo, SafeMode};
@@ -18,7 +18,7 @@ use dfs_proto::msg::group::GroupStatus;
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::history::{Overview, Snapshot};
 use dfs_proto::msg::junctions::JunctionId;
-use dfs_proto::msg::node::{Pace, ScrubStatus, VolumeStatus};
+use dfs_proto::msg::node::{ScrubStatus, SyncLatency, VolumeStatus};
 use dfs_proto::msg::owners::OwnerUsage;
 use dfs_proto::msg::placement::VolumeLabel;
 use dfs_proto::msg::stripes::{StripeInfo, StripeStatus};
@@ -147,14 +147,14 @@ pub struct Datanode {
     pub rack: String,
     pub liveness: Liveness,
     pub silent_ms: u64,
-    pub duty: Duty,
+    pub admin_state: AdminState,
     /// Changes when the process restarts. `None` until this namenode receives a heartbeat.
     pub boot: Option<u64>,
     pub volumes: Vec<VolumeStatus>,
     /// The storage classes of those volumes that have one.
     pub labels: Vec<VolumeLabel>,
     pub skew_ms: i64,
-    pub pace: Pace,
+    pub sync_latency: SyncLatency,
     pub slow: bool,
     pub scrub: ScrubStatus,
     /// Its replicas at the leader's last count.
@@ -303,13 +303,13 @@ pub fn state_name(liveness: Liveness) -> &'static str {
     }
 }
 
-pub fn duty_name(duty: Duty) -> &'static str {
-    match duty {
-        Duty::Serving => "serving",
-        Duty::Maintenance { .. } => "maintenance",
-        Duty::Decommissioning { .. } => "decommissioning",
-        Duty::Decommissioned { .. } => "decommissioned",
-        Duty::Removing { .. } => "removing",
-        Duty::Removed { .. } => "removed",
+pub fn admin_state_name(admin_state: AdminState) -> &'static str {
+    match admin_state {
+        AdminState::Serving => "serving",
+        AdminState::Maintenance { .. } => "maintenance",
+        AdminState::Decommissioning { .. } => "decommissioning",
+        AdminState::Decommissioned { .. } => "decommissioned",
+        AdminState::Removing { .. } => "removing",
+        AdminState::Removed { .. } => "removed",
     }
 }

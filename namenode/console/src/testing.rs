@@ -2,7 +2,7 @@
 
 use dfs_proto::NodeId;
 use dfs_proto::msg::activity::{Activity, DatanodeReport, Load};
-use dfs_proto::msg::admin::{ChunkHealth, Drain, Duty, Liveness};
+use dfs_proto::msg::admin::{AdminState, ChunkHealth, Drain, Liveness};
 use dfs_proto::msg::node::VolumeStatus;
 
 use crate::source::{Count, Datanode, Lead, Namenode, Observation, Tally};
@@ -18,12 +18,12 @@ fn datanode(number: u64, replicas: u64) -> Datanode {
         rack: String::new(),
         liveness: Liveness::Live,
         silent_ms: 0,
-        duty: Duty::Serving,
+        admin_state: AdminState::Serving,
         boot: Some(1),
         volumes: vec![VolumeStatus { path, total_bytes: 1000, free_bytes: 600, chunks, failed: None, draining: false }],
         labels: Vec::new(),
         skew_ms: 0,
-        pace: Default::default(),
+        sync_latency: Default::default(),
         slow: false,
         scrub: Default::default(),
         held: Some(Drain { chunks, bytes: chunks * CHUNK_BYTES, open: 0 }),

@@ -21,7 +21,7 @@ mod testing;
 
 pub use local::{LocalTree, Missing, Queued, Routed, shortened};
 pub use machine::apply;
-pub use machine::command::{Applied, Body, Command, Event, HolderChange, Outcome, Reply};
+pub use machine::command::{Applied, Command, Event, HolderChange, Outcome, Reply, StampedCommand};
 pub use machine::ops::release::TAKEN_APART_MAX;
 pub use machine::permission::mode_allows_search;
 pub use state::view::{Change, Fault, MemoryView, Table, View};

@@ -16,8 +16,8 @@ use dfs_proto::{
 
 use crate::inspect::query::{self, Asker};
 use crate::machine::apply::{Client, perform};
-use crate::machine::ops::sequence::may_be_step;
-use crate::machine::private::Touched;
+use crate::machine::delegated::Touched;
+use crate::machine::ops::batch::may_be_step;
 use crate::machine::tx::Tx;
 use crate::machine::{rules, xattrs};
 use crate::state::rows::{self, Config, Content, FIRST_COOKIE, InodeRow, Row, RulesRow, SessionRow, Totals};
@@ -134,8 +134,8 @@ impl LocalTree {
             return Ok(false);
         }
         // A walk towards the root ends at the top of the copy.
-        let private = Some(self.session);
-        let content = Content::Directory { parent: InodeId::ROOT, next_cookie: FIRST_COOKIE, private };
+        let delegated_to = Some(self.session);
+        let content = Content::Directory { parent: InodeId::ROOT, next_cookie: FIRST_COOKIE, delegated_to };
         self.put(InodeRow::key(attr.inode), &row_of(attr, content))?;
         self.directories.insert(attr.inode);
         self.tops.insert(attr.inode, (parent, Some(name.clone())));
@@ -339,7 +339,7 @@ impl LocalTree {
     /// Keeps the lists of directories in step with an inode's row.
     fn follow(&mut self, inode: InodeId) -> Result<(), Fault> {
         match rows::inode(&self.view, inode)?.map(|row| row.content) {
-            Some(Content::Directory { parent, private: Some(_), .. }) => {
+            Some(Content::Directory { parent, delegated_to: Some(_), .. }) => {
                 self.directories.insert(inode);
                 if parent != InodeId::ROOT {
                     self.tops.remove(&inode);

@@ -12,7 +12,7 @@ use dfs_proto::{
 
 use dfs_meta::inspect::fsck;
 use dfs_meta::inspect::query::{self, Asker};
-use dfs_meta::machine::command::{Body, Command, Event, Outcome, Reply};
+use dfs_meta::machine::command::{Command, Event, Outcome, Reply, StampedCommand};
 use dfs_meta::machine::{apply, rules};
 use dfs_meta::state::rows::{self, Content, Totals};
 use dfs_meta::state::spread::Place;
@@ -31,7 +31,7 @@ pub struct Rig {
     /// The events of the last batch.
     pub events: Vec<Event>,
     /// Every command so far.
-    pub log: Vec<Command>,
+    pub log: Vec<StampedCommand>,
     /// Advances by one second with each command.
     clock_secs: i64,
     /// The request counter. All sessions share it, because a session may skip numbers.
@@ -66,23 +66,23 @@ impl Rig {
         let mut rig = self;
         let key = CapabilityKey { number: 1, secret: [7; 32] };
         let cluster = ClusterId([1; 16]);
-        let genesis = Body::Genesis { cluster, default_replication: 3, min_copies: 2, lease_ms: 10_000, key };
+        let genesis = Command::Genesis { cluster, default_replication: 3, min_copies: 2, lease_ms: 10_000, key };
         rig.apply(genesis).unwrap();
-        rig.apply(Body::SetRules(rules)).unwrap();
+        rig.apply(Command::SetRules(rules)).unwrap();
         for node in NODES {
             let addr = format!("127.0.0.1:{}", 7000 + node.0).parse().unwrap();
-            rig.apply(Body::PutDatanode { node, addr }).unwrap();
+            rig.apply(Command::PutDatanode { node, addr }).unwrap();
         }
         rig.open_session();
         rig
     }
 
-    pub fn apply(&mut self, body: Body) -> Outcome {
-        self.apply_batch(vec![body]).remove(0)
+    pub fn apply(&mut self, command: Command) -> Outcome {
+        self.apply_batch(vec![command]).remove(0)
     }
 
-    pub fn apply_batch(&mut self, bodies: Vec<Body>) -> Vec<Outcome> {
-        let commands: Vec<_> = bodies.into_iter().map(|body| self.command(body)).collect();
+    pub fn apply_batch(&mut self, bodies: Vec<Command>) -> Vec<Outcome> {
+        let commands: Vec<_> = bodies.into_iter().map(|command| self.command(command)).collect();
         let applied = apply(&self.state, &commands).unwrap();
         self.state.write(applied.changes);
         self.events = applied.events;
@@ -91,9 +91,9 @@ impl Rig {
         applied.outcomes
     }
 
-    pub fn command(&mut self, body: Body) -> Command {
+    pub fn command(&mut self, command: Command) -> StampedCommand {
         self.clock_secs += 1;
-        Command { now: self.now(), body }
+        StampedCommand { now: self.now(), command }
     }
 
     pub fn now(&self) -> Timestamp {
@@ -102,7 +102,7 @@ impl Rig {
 
     /// Switches to a new session.
     pub fn open_session(&mut self) {
-        let opened = self.apply(Body::OpenSession { description: "test".into(), holder: HOLDER });
+        let opened = self.apply(Command::OpenSession { description: "test".into(), holder: HOLDER });
         let Ok(Reply::Session(grant)) = opened else { panic!("{opened:?}") };
         self.session = grant.session;
     }
@@ -120,18 +120,18 @@ impl Rig {
     }
 
     pub fn op_placed(&mut self, op: Op, placement: Vec<Vec<NodeId>>) -> Result<OpReply, WireError> {
-        let body = self.client(op, placement);
-        match self.apply(body)? {
+        let command = self.client(op, placement);
+        match self.apply(command)? {
             Reply::Op(reply) => Ok(reply),
             other => panic!("{other:?}"),
         }
     }
 
     /// The next request of the session.
-    pub fn client(&mut self, op: Op, placement: Vec<Vec<NodeId>>) -> Body {
+    pub fn client(&mut self, op: Op, placement: Vec<Vec<NodeId>>) -> Command {
         self.number += 1;
         let id = RequestId { session: self.session, number: self.number };
-        Body::Client { id, acked_below: 1, caller: self.caller.clone(), op, placement }
+        Command::Client { id, acked_below: 1, caller: self.caller.clone(), op, placement }
     }
 
     pub fn query(&self, query: Query) -> Result<Answer, WireError> {
@@ -167,14 +167,14 @@ impl Rig {
 
     /// Takes a snapshot and returns its root.
     pub fn snapshot_root(&mut self, text: &str) -> InodeId {
-        self.apply(Body::TakeSnapshot { name: name(text), mark: 0, late: 0, anyway: true }).unwrap();
+        self.apply(Command::TakeSnapshot { name: name(text), mark: 0, late: 0, anyway: true }).unwrap();
         self.lookup(self.lookup(InodeId::ROOT, ".snapshots").unwrap().inode, text).unwrap().inode
     }
 
     /// Creates a directory that is delegated to the session.
     pub fn mkdir_delegated(&mut self, parent: InodeId, text: &str) -> InodeId {
         let (name, node) = (name(text), NewNode::Directory);
-        let (mode, umask, exclusive, private) = (0o755, 0, true, true);
+        let (mode, umask, exclusive, delegated) = (0o755, 0, true, true);
         made(self.op(Op::MakeMasked {
             parent,
             name,
@@ -184,7 +184,7 @@ impl Rig {
             exclusive,
             open: None,
             replication: None,
-            private,
+            delegated,
         }))
         .inode
     }

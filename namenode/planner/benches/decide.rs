@@ -8,7 +8,7 @@ use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_mai
 use dfs_meta::inspect::query::{self, Asker};
 use dfs_meta::state::extents::ExtentSet;
 use dfs_meta::state::spread::Place;
-use dfs_meta::{Body, Command, MemoryView, Reply, apply};
+use dfs_meta::{Command, MemoryView, Reply, StampedCommand, apply};
 use dfs_planner::placement::{self, NodeView, Wanted};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::meta::{ChunkCommit, FileCommit, NewNode, Op, OpReply, Query};
@@ -41,8 +41,8 @@ impl State {
     fn with_files(count: u64) -> State {
         let mut state = State { view: MemoryView::new(), session: SessionId(0) };
         let cluster = ClusterId([1; 16]);
-        state.done(Body::Genesis { cluster, default_replication: 3, min_copies: 2, lease_ms: 10_000, key: KEY });
-        let opened = state.done(Body::OpenSession { description: "bench".into(), holder: HOLDER });
+        state.done(Command::Genesis { cluster, default_replication: 3, min_copies: 2, lease_ms: 10_000, key: KEY });
+        let opened = state.done(Command::OpenSession { description: "bench".into(), holder: HOLDER });
         let Reply::Session(grant) = opened else { panic!("{opened:?}") };
         state.session = grant.session;
         for number in 1..=count {
@@ -51,7 +51,7 @@ impl State {
         state
     }
 
-    fn create(&self, number: u64) -> Body {
+    fn create(&self, number: u64) -> Command {
         let op = Op::Make {
             parent: InodeId::ROOT,
             name: name(number),
@@ -64,16 +64,16 @@ impl State {
         self.request(number, op, Vec::new())
     }
 
-    fn request(&self, number: u64, op: Op, placement: Vec<Vec<NodeId>>) -> Body {
+    fn request(&self, number: u64, op: Op, placement: Vec<Vec<NodeId>>) -> Command {
         let id = RequestId { session: self.session, number };
-        Body::Client { id, acked_below: number, caller: Caller::ROOT, op, placement }
+        Command::Client { id, acked_below: number, caller: Caller::ROOT, op, placement }
     }
 
     /// A cluster with one empty file and an open chunk, after two requests.
     fn with_open_chunk() -> (State, Grant, ChunkId) {
         let mut state = State::with_files(0);
         for node in DATANODES {
-            state.done(Body::PutDatanode { node, addr: ([10, 0, 0, node.0 as u8], 7000).into() });
+            state.done(Command::PutDatanode { node, addr: ([10, 0, 0, node.0 as u8], 7000).into() });
         }
         let Reply::Op(OpReply::Made { attr, .. }) = state.done(state.create(1)) else { panic!("no file") };
         let allocate = Op::AllocateChunks { count: 1, replication: 3, avoid: Vec::new() };
@@ -84,7 +84,7 @@ impl State {
     }
 
     /// Commits these pages of the chunk, scattered over the file.
-    fn commit(&self, grant: &Grant, chunk: ChunkId, pages: Range<u32>) -> Body {
+    fn commit(&self, grant: &Grant, chunk: ChunkId, pages: Range<u32>) -> Command {
         let (number, len) = (2 + u64::from(pages.end), pages.end * PAGE);
         let chunks = vec![ChunkCommit { chunk, epoch: Epoch::FIRST, len, replicas: DATANODES.to_vec(), seal: false }];
         let mut extents: Vec<_> = pages.map(|nth| scattered(chunk, nth)).collect();
@@ -93,8 +93,8 @@ impl State {
         self.request(number, Op::Commit { chunks, files }, Vec::new())
     }
 
-    fn done(&mut self, body: Body) -> Reply {
-        let applied = apply(&self.view, &[command(body)]).unwrap();
+    fn done(&mut self, command: Command) -> Reply {
+        let applied = apply(&self.view, &[stamped(command)]).unwrap();
         self.view.write(applied.changes);
         applied.outcomes.into_iter().next().unwrap().unwrap()
     }
@@ -110,8 +110,8 @@ fn scattered(chunk: ChunkId, nth: u32) -> Extent {
     Extent { file_offset: u64::from(nth * 7919 % PAGES * PAGE), len: PAGE, chunk, chunk_offset: nth * PAGE }
 }
 
-fn command(body: Body) -> Command {
-    Command { now: Timestamp { secs: 1_000_000, nanos: 0 }, body }
+fn stamped(command: Command) -> StampedCommand {
+    StampedCommand { now: Timestamp { secs: 1_000_000, nanos: 0 }, command }
 }
 
 fn bench_apply(criterion: &mut Criterion) {
@@ -119,7 +119,7 @@ fn bench_apply(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("apply");
     group.throughput(Throughput::Elements(BATCH));
     group.bench_function("create, 64 in one batch", |bencher| {
-        let batch = || (1..=BATCH).map(|n| command(state.create(FILES + n))).collect::<Vec<_>>();
+        let batch = || (1..=BATCH).map(|n| stamped(state.create(FILES + n))).collect::<Vec<_>>();
         bencher.iter_batched(batch, |commands| apply(&state.view, &commands).unwrap(), BatchSize::SmallInput);
     });
 }
@@ -142,7 +142,7 @@ fn bench_placement(criterion: &mut Criterion) {
         liveness: Liveness::Live,
         free_bytes: (number % 7 + 1) << 40,
         total_bytes: 8 << 40,
-        roomiest_bytes: 1 << 40,
+        most_free_bytes: 1 << 40,
         writable: true,
         load: number as u32 % 5,
         place: Place {
@@ -166,7 +166,7 @@ fn bench_extent_rows(criterion: &mut Criterion) {
     for first in (0..PAGES).step_by(100) {
         state.done(state.commit(&grant, chunk, first..first + 100));
     }
-    let commands = [command(state.commit(&grant, chunk, PAGES..PAGES + 100))];
+    let commands = [stamped(state.commit(&grant, chunk, PAGES..PAGES + 100))];
     criterion.bench_function("extent rows/commit of 100 over 10,000", |bencher| {
         bencher.iter(|| apply(&state.view, &commands).unwrap().outcomes.remove(0).unwrap());
     });

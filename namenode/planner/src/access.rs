@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dfs_meta::machine::history::tombstones;
 use dfs_meta::machine::junctions::{self, gates};
-use dfs_meta::machine::past::{Past, coverage};
+use dfs_meta::machine::pre_images::{SnapshotView, coverage};
 use dfs_meta::machine::scope::ancestors::{FIRST_ROOT, is_first_group, is_foreign};
 use dfs_meta::machine::scope::copies::AccessCommand;
 use dfs_meta::machine::{links, removal};
@@ -137,16 +137,16 @@ fn describe_part(
     snapshot: SnapshotId,
     junctions: impl Iterator<Item = JunctionId>,
 ) -> Result<PartRow, Fault> {
-    let (past, mut part) = (Past::at(view, snapshot)?, PartRow::default());
+    let (snapshot_view, mut part) = (SnapshotView::at(view, snapshot)?, PartRow::default());
     if !coverage::is_partial(view, snapshot)? {
         return Ok(part);
     }
     for junction in junctions {
-        let path = links::path(&past, junction.stub())?.unwrap_or_default();
+        let path = links::path(&snapshot_view, junction.stub())?.unwrap_or_default();
         for (depth, (above, _)) in path.iter().enumerate() {
-            if past.is_root(*above)? {
+            if snapshot_view.is_root(*above)? {
                 part.directory = Some(*above);
-                part.gates.insert(junction, gates::on_path(&past, &path[depth..])?);
+                part.gates.insert(junction, gates::on_path(&snapshot_view, &path[depth..])?);
                 break;
             }
         }
@@ -179,7 +179,7 @@ impl<'a> AccessChanges<'a> {
     pub fn of(op: &'a Op) -> Option<AccessChanges<'a>> {
         let mut changes = AccessChanges::default();
         match op {
-            Op::Sequence { steps } => steps.iter().for_each(|step| changes.add(&step.op)),
+            Op::Batch { steps } => steps.iter().for_each(|step| changes.add(&step.op)),
             _ => changes.add(op),
         }
         (!changes.inodes.is_empty() || !changes.names.is_empty()).then_some(changes)

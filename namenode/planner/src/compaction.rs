@@ -21,7 +21,7 @@ use dfs_meta::machine::compactable::Purpose;
 use dfs_meta::machine::ops::compact::Moves;
 use dfs_meta::state::rows::{self, CompactionRow};
 use dfs_meta::state::view::{Fault, View};
-use dfs_proto::limits::{CHUNK_MAX, GATHER_PIECES_MAX, GATHER_SOURCES_MAX, RESERVE_SHARE};
+use dfs_proto::limits::{CHUNK_MAX, COMPACTION_PIECES_MAX, COMPACTION_SOURCES_MAX, RESERVE_SHARE};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::node::Piece;
 use dfs_proto::{ChunkId, Epoch, Extent, InodeId};
@@ -42,7 +42,7 @@ const INDEX_BYTES: u64 = 2 << 20;
 const EXTENTS_MAX: usize = if cfg!(test) { 40 } else { 128 << 10 };
 
 /// The most pieces in a plan. It is small in tests, so that they reach the limit.
-const PIECES_MAX: usize = if cfg!(test) { 12 } else { GATHER_PIECES_MAX };
+const PIECES_MAX: usize = if cfg!(test) { 12 } else { COMPACTION_PIECES_MAX };
 
 /// A source whose replicas are healthy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -65,9 +65,9 @@ impl Candidate {
     }
 }
 
-/// The sources and pieces of a new chunk, for `Body::BeginCompaction`.
+/// The sources and pieces of a new chunk, for `Command::BeginCompaction`.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct GatherPlan {
+pub struct CompactionPlan {
     pub sources: Vec<(ChunkId, Epoch)>,
     pub pieces: Vec<Piece>,
     /// The new chunk's target number of replicas.
@@ -76,10 +76,10 @@ pub struct GatherPlan {
     pub needed: u8,
 }
 
-impl GatherPlan {
+impl CompactionPlan {
     /// `None` if there are no pieces.
-    fn of(chosen: &[Candidate], pieces: Pieces) -> Option<GatherPlan> {
-        (!pieces.list.is_empty()).then(|| GatherPlan {
+    fn of(chosen: &[Candidate], pieces: Pieces) -> Option<CompactionPlan> {
+        (!pieces.list.is_empty()).then(|| CompactionPlan {
             sources: chosen.iter().map(|candidate| (candidate.chunk, candidate.epoch)).collect(),
             pieces: pieces.list,
             target: chosen.iter().map(|candidate| candidate.target).max().unwrap_or(1),
@@ -96,7 +96,7 @@ pub struct Conditions<'a> {
     /// The sources and targets of the compactions in progress.
     pub busy: &'a BTreeSet<ChunkId>,
     /// The maximum length of a new chunk with this many replicas.
-    pub room: &'a dyn Fn(u8) -> u32,
+    pub space: &'a dyn Fn(u8) -> u32,
     /// Whether a candidate that has waited for this long may be used now.
     pub is_ripe: &'a dyn Fn(&Candidate, Purpose, Duration) -> bool,
 }
@@ -125,9 +125,9 @@ pub(crate) fn keep_deadest(candidates: &mut Vec<Candidate>, limit: usize) {
 
 /// The length of a new chunk that fits on `copies` datanodes, or on all of them if there are fewer. It is at most a
 /// full chunk. On nearly full disks a small chunk is enough, because it frees space for the next one.
-pub fn room(nodes: &[placement::NodeView], copies: u8) -> u32 {
+pub fn space(nodes: &[placement::NodeView], copies: u8) -> u32 {
     let takes = |node: &&placement::NodeView| node.liveness == Liveness::Live && node.writable;
-    let mut free: Vec<u64> = nodes.iter().filter(takes).map(|node| node.free_bytes.min(node.roomiest_bytes)).collect();
+    let mut free: Vec<u64> = nodes.iter().filter(takes).map(|node| node.free_bytes.min(node.most_free_bytes)).collect();
     free.sort_unstable_by(|a, b| b.cmp(a));
     let least = free.get(usize::from(copies).saturating_sub(1)).or(free.last()).copied().unwrap_or(0);
     least.saturating_sub(INDEX_BYTES).min(u64::from(CHUNK_MAX)) as u32
@@ -138,29 +138,29 @@ pub fn room(nodes: &[placement::NodeView], copies: u8) -> u32 {
 pub fn with_reserves(nodes: &[placement::NodeView]) -> Vec<placement::NodeView> {
     let with_reserve = |node: &placement::NodeView| {
         let lent = node.total_bytes / RESERVE_SHARE / 2;
-        let (free_bytes, roomiest_bytes) = (node.free_bytes + lent, node.roomiest_bytes + lent);
-        placement::NodeView { free_bytes, roomiest_bytes, ..node.clone() }
+        let (free_bytes, most_free_bytes) = (node.free_bytes + lent, node.most_free_bytes + lent);
+        placement::NodeView { free_bytes, most_free_bytes, ..node.clone() }
     };
     nodes.iter().map(with_reserve).collect()
 }
 
 /// Chooses the candidates for one new chunk. They all have the same target, and those with the smallest live share come
-/// first, for as long as they fit the `room` for that target. The result is empty if it would free too little.
+/// first, for as long as they fit the `space` for that target. The result is empty if it would free too little.
 ///
 /// If there are more candidates than a chunk may have sources, those with the fewest dead bytes are dropped first, so
 /// that many small chunks cannot starve the large ones.
-pub fn choose(mut candidates: Vec<Candidate>, room: &dyn Fn(u8) -> u32) -> Vec<Candidate> {
+pub fn choose(mut candidates: Vec<Candidate>, space: &dyn Fn(u8) -> u32) -> Vec<Candidate> {
     // The live share in thousandths, so that the order does not depend on the size.
     let share = |candidate: &Candidate| u64::from(candidate.live_bytes) * 1000 / u64::from(candidate.len.max(1));
     candidates.sort_by_key(|candidate| candidate.target);
     let groups = candidates.chunk_by(|a, b| a.target == b.target).map(|group| {
-        let mut room = group.first().map_or(0, |candidate| room(candidate.target));
-        let mut group: Vec<_> = group.iter().filter(|candidate| candidate.live_bytes <= room).copied().collect();
-        keep_deadest(&mut group, GATHER_SOURCES_MAX);
+        let mut space = group.first().map_or(0, |candidate| space(candidate.target));
+        let mut group: Vec<_> = group.iter().filter(|candidate| candidate.live_bytes <= space).copied().collect();
+        keep_deadest(&mut group, COMPACTION_SOURCES_MAX);
         group.sort_by_key(|candidate| (share(candidate), candidate.chunk));
-        let fits = |candidate: &Candidate| match room.checked_sub(candidate.live_bytes) {
+        let fits = |candidate: &Candidate| match space.checked_sub(candidate.live_bytes) {
             Some(left) => {
-                room = left;
+                space = left;
                 true
             }
             None => false,
@@ -174,7 +174,7 @@ pub fn choose(mut candidates: Vec<Candidate>, room: &dyn Fn(u8) -> u32) -> Vec<C
 /// Plans to copy the live bytes of the chosen chunks, in the order of files and offsets. If that makes too many pieces,
 /// the last sources are left out. With a single source, its last pieces are left for the next compaction. Returns
 /// `None` if nothing is live any more.
-pub fn plan(view: &dyn View, chosen: &[Candidate]) -> Result<Option<GatherPlan>, Fault> {
+pub fn plan(view: &dyn View, chosen: &[Candidate]) -> Result<Option<CompactionPlan>, Fault> {
     let mut chosen = chosen.to_vec();
     let (users, all) = loop {
         let ids: BTreeSet<ChunkId> = chosen.iter().map(|candidate| candidate.chunk).collect();
@@ -205,10 +205,10 @@ pub fn plan(view: &dyn View, chosen: &[Candidate]) -> Result<Option<GatherPlan>,
             break;
         }
     }
-    Ok(GatherPlan::of(&chosen, pieces))
+    Ok(CompactionPlan::of(&chosen, pieces))
 }
 
-/// At most `limit` extents that a compaction must still relocate, in the form that `Body::Relocate` takes.
+/// At most `limit` extents that a compaction must still relocate, in the form that `Command::Relocate` takes.
 pub fn left(view: &dyn View, chunk: ChunkId, row: &CompactionRow, limit: usize) -> Result<Vec<(InodeId, u64)>, Fault> {
     let moves = Moves::of(chunk, row);
     let sources = row.sources.iter().map(|(source, _)| *source).collect();

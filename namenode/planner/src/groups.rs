@@ -2,7 +2,7 @@
 
 use dfs_meta::state::rows;
 use dfs_meta::state::view::{Fault, View};
-use dfs_proto::msg::admin::{Duty, DutyPlan};
+use dfs_proto::msg::admin::{AdminState, AdminStatePlan};
 use dfs_proto::msg::groups::{GroupEntry, SharedItem};
 use dfs_proto::msg::keys::Renewal;
 use dfs_proto::settings::Setting;
@@ -36,14 +36,14 @@ pub fn shared_items(view: &dyn View, receiver: &GroupEntry) -> Result<Vec<Shared
 }
 
 pub fn admin_states(view: &dyn View) -> Result<SharedItem, Fault> {
-    let with_address = |(node, duty)| Ok((node, rows::datanode(view, node)?.map(|row| row.addr), duty));
-    Ok(SharedItem::AdminStates(rows::duties(view)?.into_iter().map(with_address).collect::<Result<_, Fault>>()?))
+    let with_address = |(node, admin_state)| Ok((node, rows::datanode(view, node)?.map(|row| row.addr), admin_state));
+    Ok(SharedItem::AdminStates(rows::admin_states(view)?.into_iter().map(with_address).collect::<Result<_, Fault>>()?))
 }
 
 /// The next admin state of a datanode in a group that follows group 0, where its state is `wanted`. `is_empty` says that
 /// the following group has no replica on it.
-pub fn next_admin_state(own: Duty, wanted: Duty, is_empty: bool, now: Timestamp) -> Option<Duty> {
-    use Duty::*;
+pub fn next_admin_state(own: AdminState, wanted: AdminState, is_empty: bool, now: Timestamp) -> Option<AdminState> {
+    use AdminState::*;
     let wanted = if matches!(wanted, Maintenance { until } if until <= now) { Serving } else { wanted };
     let next = match (own, wanted) {
         (Removed { .. }, _) => own,
@@ -63,7 +63,7 @@ pub fn next_admin_state(own: Duty, wanted: Duty, is_empty: bool, now: Timestamp)
 }
 
 /// Adds what depends on a datanode in another group.
-pub fn add_to_plan(plan: &mut DutyPlan, group: &GroupEntry, other: DutyPlan) {
+pub fn add_to_plan(plan: &mut AdminStatePlan, group: &GroupEntry, other: AdminStatePlan) {
     plan.chunks += other.chunks;
     plan.bytes += other.bytes;
     plan.open += other.open;
@@ -81,7 +81,7 @@ mod tests {
 
     #[test]
     fn a_group_follows_every_admin_state_in_valid_steps_and_removes_no_datanode_before_group_0() {
-        use Duty::*;
+        use AdminState::*;
         let (since, chunks, bytes) = (Timestamp::default(), 1, 1);
         let states = [
             Serving,
@@ -93,7 +93,7 @@ mod tests {
         ];
         for (start, wanted) in states[..5].iter().flat_map(|start| states.map(|wanted| (*start, wanted))) {
             for is_empty in [false, true] {
-                let next = |own: &Duty| next_admin_state(*own, wanted, is_empty, since);
+                let next = |own: &AdminState| next_admin_state(*own, wanted, is_empty, since);
                 let path: Vec<_> = std::iter::successors(Some(start), next).take(9).collect();
                 assert!(path.len() <= 4, "{path:?}");
                 path.windows(2).for_each(|step| check_step(NodeId(1), step[0], step[1]).unwrap());

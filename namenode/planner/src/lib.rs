@@ -4,9 +4,9 @@
 //! and uses no randomness. A decision takes effect only as a command or an order, and needs no version of the rules.
 
 pub mod access;
+pub mod admin_state;
+pub mod admin_state_change;
 pub mod compaction;
-pub mod duty;
-pub mod duty_change;
 pub mod erasure;
 pub mod groups;
 pub mod placement;

@@ -23,7 +23,7 @@ pub struct NodeView {
     pub free_bytes: u64,
     pub total_bytes: u64,
     /// The free space on its emptiest volume. A replica must fit on one volume.
-    pub roomiest_bytes: u64,
+    pub most_free_bytes: u64,
     /// It has a volume that takes writes.
     pub writable: bool,
     /// A measure of its load: its open chunks and copies in flight.
@@ -220,7 +220,7 @@ fn used(node: &NodeView) -> Share {
 }
 
 fn is_eligible(node: &NodeView, bytes: u64) -> bool {
-    node.liveness == Liveness::Live && node.writable && node.free_bytes.min(node.roomiest_bytes) >= bytes
+    node.liveness == Liveness::Live && node.writable && node.free_bytes.min(node.most_free_bytes) >= bytes
 }
 
 /// Draws one of `nodes`, which must not be empty. A datanode's chance grows with its free space and falls with its
@@ -241,8 +241,8 @@ fn draw(nodes: &[&NodeView], random: &mut SplitMix) -> usize {
 
 /// The free space divided by one more than the load, in units of 1/1024 chunk. It is at least 1.
 fn weight(node: &NodeView) -> u128 {
-    let room = u128::from(node.free_bytes / u64::from(CHUNK_MAX)) * 1024;
-    (room / (1 + u128::from(node.load))).max(1)
+    let space = u128::from(node.free_bytes / u64::from(CHUNK_MAX)) * 1024;
+    (space / (1 + u128::from(node.load))).max(1)
 }
 
 /// Steele, Lea and Flood's generator. It takes a few lines, and its output never depends on the platform or on a
@@ -296,7 +296,7 @@ mod tests {
             liveness: Liveness::Live,
             free_bytes,
             total_bytes: 100 * GIB,
-            roomiest_bytes: free_bytes,
+            most_free_bytes: free_bytes,
             writable: true,
             load,
             place: Place::default(),
@@ -318,7 +318,7 @@ mod tests {
         let mut nodes = vec![node(1, GIB, 0), node(2, GIB, 0), node(3, 1 << 20, 0), node(4, GIB, 0), node(5, GIB, 0)];
         nodes[1].liveness = Liveness::Suspect;
         nodes[3].writable = false;
-        nodes.push(NodeView { roomiest_bytes: 40 << 20, ..node(6, GIB, 0) });
+        nodes.push(NodeView { most_free_bytes: 40 << 20, ..node(6, GIB, 0) });
         let mut chosen = choose(&nodes, &Wanted::chunk(3), 7);
         chosen.sort();
         assert_eq!(chosen, [NodeId(1), NodeId(5)]);

@@ -196,9 +196,9 @@ pub enum Reason {
     /// Every live node has a replica or takes no writes.
     NoNodeWithoutReplica,
     /// The nodes that could take a replica are full.
-    NoRoom,
+    NoSpace,
     NoMachineOutsideStripe,
-    NoRoomOutsideStripe,
+    NoSpaceOutsideStripe,
     /// The chunk has no good replica, and its stripe cannot decode it.
     TooFewMembers,
     /// Decoding the chunk has failed on several datanodes, or on all that could take it.
@@ -225,9 +225,9 @@ impl fmt::Display for Reason {
         match self {
             Reason::NoLiveSource => write!(f, "no live replica to copy from"),
             Reason::NoNodeWithoutReplica => f.write_str(NO_NODE_WITHOUT_REPLICA),
-            Reason::NoRoom => f.write_str(Stuck::NoRoom.text()),
+            Reason::NoSpace => f.write_str(Stuck::NoSpace.text()),
             Reason::NoMachineOutsideStripe => f.write_str(Stuck::NoMachineOutsideStripe.text()),
-            Reason::NoRoomOutsideStripe => f.write_str(Stuck::NoRoomOutsideStripe.text()),
+            Reason::NoSpaceOutsideStripe => f.write_str(Stuck::NoSpaceOutsideStripe.text()),
             Reason::TooFewMembers => f.write_str(Stuck::TooFewMembers.text()),
             Reason::RebuildFailed => f.write_str(Stuck::RebuildFailed.text()),
             Reason::Deleting(node) => write!(f, "node {node} is still deleting an old replica"),

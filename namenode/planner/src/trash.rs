@@ -9,7 +9,7 @@ const LITTLE_BYTES: u64 = 64 << 30;
 
 /// Whether the trash should be purged early, because too few datanodes have ample space for all replicas of a new
 /// chunk.
-pub fn is_room_scarce(nodes: &[NodeView], copies: u8) -> bool {
+pub fn is_space_scarce(nodes: &[NodeView], copies: u8) -> bool {
     let serving = || nodes.iter().filter(|node| node.writable && node.liveness == Liveness::Live);
     let roomy = serving().filter(|node| node.free_bytes >= (node.total_bytes / 10).min(LITTLE_BYTES)).count();
     roomy < serving().count().min(copies.into())
@@ -30,17 +30,17 @@ mod tests {
             since_ms: 0,
             free_bytes,
             total_bytes: 1000,
-            roomiest_bytes: free_bytes,
+            most_free_bytes: free_bytes,
             writable: true,
             excused: false,
             scanned: true,
             place: Place::default(),
         };
         let dead = || NodeView { liveness: Liveness::Dead, ..node(900) };
-        assert!(!is_room_scarce(&[], 3));
-        assert!(!is_room_scarce(&[node(100), node(100), node(100), node(0)], 3));
-        assert!(is_room_scarce(&[node(100), node(100), node(99), dead()], 3));
-        assert!(!is_room_scarce(&[node(100), node(100), dead()], 3));
-        assert!(!is_room_scarce(&[NodeView { total_bytes: 100 << 40, ..node(65 << 30) }], 1));
+        assert!(!is_space_scarce(&[], 3));
+        assert!(!is_space_scarce(&[node(100), node(100), node(100), node(0)], 3));
+        assert!(is_space_scarce(&[node(100), node(100), node(99), dead()], 3));
+        assert!(!is_space_scarce(&[node(100), node(100), dead()], 3));
+        assert!(!is_space_scarce(&[NodeView { total_bytes: 100 << 40, ..node(65 << 30) }], 1));
     }
 }

@@ -119,8 +119,8 @@ pub fn restore(
         me.cluster
     );
     let members = members(config, &manifest, alone)?;
-    let home = create_or_open_directory(config, me)?;
-    let dir = &home.contents();
+    let data_dir = create_or_open_directory(config, me)?;
+    let dir = &data_dir.contents();
     let has_snapshot = fs::read_dir(dir.join("snapshots")).is_ok_and(|mut entries| entries.next().is_some());
     ensure!(
         !has_snapshot && StateStore::open(&dir.join("state"))?.mark()?.is_none(),

@@ -18,7 +18,7 @@ pub async fn files(namenode: &Arc<Namenode>) -> Result<LostFiles, WireError> {
         let (chunks, complete) = me.survey.lock().missing(lost::CHUNKS_MAX);
         let candidates = Candidates { chunks, complete };
         let live = |node| me.liveness(node) == Liveness::Live;
-        let known = Known { live: &live, bad: &|chunk, node| me.term.board.is_bad(chunk, node) };
+        let known = Known { live: &live, bad: &|chunk, node| me.term.repair_state.is_bad(chunk, node) };
         me.read(|view| lost::find(view, known, candidates))
     });
     let Report { files, snapshot_chunks, complete } =

@@ -10,12 +10,12 @@ use dfs_proto::{NodeId, WireError};
 use tokio::time::Instant;
 
 use crate::namenode::Namenode;
-use crate::raft::{Member, Standing, machine_time};
+use crate::raft::{Member, RaftStatus, machine_time};
 use crate::server::activity;
 
 pub async fn observe(namenode: &Arc<Namenode>) -> Result<Observation, WireError> {
     let leader = namenode.known_leader().await;
-    let standing = namenode.consensus.standing();
+    let raft_status = namenode.consensus.raft_status();
     let leads = leader == Some(namenode.process.config.node) && namenode.leading().is_ok();
     let mut activity = activity::report(namenode, leads, false).await?;
     let me = namenode.clone();
@@ -28,9 +28,9 @@ pub async fn observe(namenode: &Arc<Namenode>) -> Result<Observation, WireError>
     Ok(Observation {
         at_ms: machine_time().as_millis().max(0) as u64,
         leader: leader.map(NodeId),
-        term: standing.term,
+        term: raft_status.term,
         replication: config.map_or(0, |config| config.default_replication),
-        namenodes: namenodes(namenode, &standing, leads),
+        namenodes: namenodes(namenode, &raft_status, leads),
         datanodes,
         activity,
         lead: leads.then(|| lead(namenode)),
@@ -38,37 +38,37 @@ pub async fn observe(namenode: &Arc<Namenode>) -> Result<Observation, WireError>
 }
 
 fn lead(namenode: &Namenode) -> Lead {
-    let (board, now) = (&namenode.term.board, Instant::now());
+    let (repair_state, now) = (&namenode.term.repair_state, Instant::now());
     Lead {
-        count: board.last_count(now),
-        repair: board.status(now),
-        balance: board.balance_status(now),
-        compaction: namenode.term.gatherings.status(),
+        count: repair_state.last_count(now),
+        repair: repair_state.status(now),
+        balance: repair_state.balance_status(now),
+        compaction: namenode.term.compactions.status(),
         stripes: crate::server::stripes::status(namenode).unwrap_or_default(),
-        transfers: board.transfers(now),
-        damage: board.recent_damage(),
+        transfers: repair_state.transfers(now),
+        damage: repair_state.recent_damage(),
     }
 }
 
-fn namenodes(namenode: &Namenode, standing: &Standing, leads: bool) -> Vec<dfs_console::Namenode> {
+fn namenodes(namenode: &Namenode, raft_status: &RaftStatus, leads: bool) -> Vec<dfs_console::Namenode> {
     let one = |(id, member): (&u64, &Member)| {
-        let own = *id == standing.node;
+        let own = *id == raft_status.node;
         let Member { name, addr, .. } = namenode.process.config.peer(*id).unwrap_or_else(|| member.clone());
-        let matched = if own { Some(&standing.last_log_index) } else { standing.matched.get(id) };
+        let matched = if own { Some(&raft_status.last_log_index) } else { raft_status.matched.get(id) };
         dfs_console::Namenode {
             node: NodeId(*id),
             name: if name.is_empty() { format!("node {id}") } else { name },
             addr,
             reachable: own || namenode.consensus.reachable(*id),
-            votes: standing.voters.iter().any(|voters| voters.contains(id)),
-            lag: matched.filter(|_| leads).map(|matched| standing.last_log_index.saturating_sub(*matched)),
+            votes: raft_status.voters.iter().any(|voters| voters.contains(id)),
+            lag: matched.filter(|_| leads).map(|matched| raft_status.last_log_index.saturating_sub(*matched)),
         }
     };
-    standing.members.iter().map(one).collect()
+    raft_status.members.iter().map(one).collect()
 }
 
 fn datanodes(namenode: &Namenode, view: &dyn View, leads: bool) -> Result<Vec<Datanode>, Fault> {
-    let (nodes, duties, now) = (&namenode.nodes, rows::duties(view)?, Instant::now());
+    let (nodes, admin_states, now) = (&namenode.nodes, rows::admin_states(view)?, Instant::now());
     let mut labels = rows::labels(view)?;
     let mut found = Vec::new();
     for (node, row) in rows::datanodes(view)? {
@@ -79,15 +79,15 @@ fn datanodes(namenode: &Namenode, view: &dyn View, leads: bool) -> Result<Vec<Da
             rack: seen.as_ref().map_or_else(String::new, |seen| seen.place.rack.to_string()),
             liveness: nodes.liveness(node, now),
             silent_ms: nodes.silent(node, now).as_millis() as u64,
-            duty: duties.get(&node).copied().unwrap_or_default(),
+            admin_state: admin_states.get(&node).copied().unwrap_or_default(),
             boot: seen.as_ref().map(|seen| seen.boot),
             skew_ms: seen.as_ref().map_or(0, |seen| seen.skew_ms),
-            pace: seen.as_ref().map(|seen| seen.pace).unwrap_or_default(),
+            sync_latency: seen.as_ref().map(|seen| seen.sync_latency).unwrap_or_default(),
             slow: nodes.stays_slow(node, now),
             scrub: seen.as_ref().map(|seen| seen.scrub).unwrap_or_default(),
             volumes: seen.map_or_else(Vec::new, |seen| seen.volumes),
             labels: labels.remove(&node).unwrap_or_default(),
-            held: namenode.term.board.held(node).filter(|_| leads),
+            held: namenode.term.repair_state.held(node).filter(|_| leads),
             report: None,
         });
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dfs_proto::msg::session_journal::LeftRecords;
-use dfs_proto::{ChunkId, NodeId, Noted};
+use dfs_proto::{ChunkId, FoundRecord, NodeId};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -31,18 +31,18 @@ struct Left {
 /// The records in one datanode's replica, which accepts no more appends.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct JournalAnswer {
-    pub notes: Vec<Noted>,
+    pub records: Vec<FoundRecord>,
     /// The replica has no other records.
     pub whole: bool,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub enum Told {
+pub enum Collected {
     /// The answers are not enough yet. Send the order to these datanodes; the list is empty if none is due.
     Ask(Vec<NodeId>),
     /// Every record that may have let an `fsync` return, and possibly more. If no other datanode can answer, the
     /// longest sequence of records that is left.
-    All(Vec<Noted>),
+    All(Vec<FoundRecord>),
 }
 
 impl Journals {
@@ -66,9 +66,9 @@ impl Journals {
             && left.ordered.contains_key(&node)
             && !left.answers.contains_key(&node)
         {
-            let notes = records.iter().map(|(noted, _)| noted.clone()).collect();
-            left.answers.insert(node, JournalAnswer { notes, whole: is_whole });
-            left.steps.extend(records.into_iter().map(|(noted, steps)| (noted.note.version, steps)));
+            let headers = records.iter().map(|(found, _)| found.clone()).collect();
+            left.answers.insert(node, JournalAnswer { records: headers, whole: is_whole });
+            left.steps.extend(records.into_iter().map(|(found, steps)| (found.record.version, steps)));
         }
     }
 
@@ -111,14 +111,14 @@ impl Journals {
 
     /// The state of recovery for a journal on `replicas`, of which `required` have synced every acknowledged write.
     /// Datanodes that are `gone` will never answer.
-    pub fn told(
+    pub fn collected(
         &self,
         chunk: ChunkId,
         replicas: &[NodeId],
         required: usize,
         gone: &dyn Fn(NodeId) -> bool,
         now: Instant,
-    ) -> Told {
+    ) -> Collected {
         let mut journals = self.0.lock();
         let left = journals.entry(chunk).or_default();
         left.since.get_or_insert(now);
@@ -128,8 +128,8 @@ impl Journals {
         let whole = answers().filter(|answer| answer.whole).count();
         let nobody_left = replicas.iter().all(|node| left.answers.contains_key(node) || gone(*node));
         if whole + required > replicas.len() || nobody_left {
-            let longest = answers().max_by_key(|answer| answer.notes.last().map(Noted::end));
-            return Told::All(longest.map(|answer| answer.notes.clone()).unwrap_or_default());
+            let longest = answers().max_by_key(|answer| answer.records.last().map(FoundRecord::end));
+            return Collected::All(longest.map(|answer| answer.records.clone()).unwrap_or_default());
         }
         let due = |node: &&NodeId| {
             let ordered = left.ordered.get(node);
@@ -138,7 +138,7 @@ impl Journals {
         };
         let due: Vec<NodeId> = replicas.iter().filter(due).copied().collect();
         left.ordered.extend(due.iter().map(|node| (*node, now)));
-        Told::Ask(due)
+        Collected::Ask(due)
     }
 
     pub fn is_overdue(&self, chunk: ChunkId, now: Instant) -> bool {
@@ -154,7 +154,7 @@ impl Journals {
 
 #[cfg(test)]
 mod tests {
-    use dfs_proto::{Note, Timestamp};
+    use dfs_proto::{JournalRecord, Timestamp};
 
     use super::*;
 
@@ -163,7 +163,7 @@ mod tests {
     #[test]
     fn a_moved_replica_replaces_an_absent_one_unless_the_writer_may_have_dropped_it() {
         let (journals, [dead, live, new]) = (Journals::default(), [1, 2, 3].map(NodeId));
-        journals.told(CHUNK, &[dead, live], 1, &|_| false, Instant::now());
+        journals.collected(CHUNK, &[dead, live], 1, &|_| false, Instant::now());
         journals.found_on(CHUNK, new);
         assert_eq!(journals.holders(CHUNK, &[dead, live], false, |node| node == dead), [new, live]);
         assert_eq!(journals.holders(CHUNK, &[dead, live], true, |node| node == dead), [dead, live, new]);
@@ -171,42 +171,42 @@ mod tests {
     }
     const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
-    fn notes(count: u32) -> Vec<Noted> {
-        let note = Note { version: 1, mtime: Timestamp::default(), ranges: vec![(0, 10)] };
-        (0..count).map(|number| Noted { note: note.clone(), at: 100 * number }).collect()
+    fn records(count: u32) -> Vec<FoundRecord> {
+        let record = JournalRecord { version: 1, mtime: Timestamp::default(), ranges: vec![(0, 10)] };
+        (0..count).map(|number| FoundRecord { record: record.clone(), at: 100 * number }).collect()
     }
 
     fn answer(count: u32, whole: bool) -> JournalAnswer {
-        JournalAnswer { notes: notes(count), whole }
+        JournalAnswer { records: records(count), whole }
     }
 
     #[test]
-    fn as_many_answers_are_enough_as_meet_every_set_that_may_have_been_promised_something() {
+    fn as_many_answers_are_enough_as_meet_every_set_that_may_have_been_acknowledged_something() {
         let (journals, start) = (Journals::default(), Instant::now());
-        let told = |required, now| journals.told(CHUNK, &NODES, required, &|_| false, now);
+        let collected = |required, now| journals.collected(CHUNK, &NODES, required, &|_| false, now);
         journals.answered(CHUNK, NODES[0], answer(9, true));
-        assert_eq!(told(2, start), Told::Ask(NODES.to_vec()), "what nobody asked for does not count");
+        assert_eq!(collected(2, start), Collected::Ask(NODES.to_vec()), "what nobody asked for does not count");
         journals.answered(CHUNK, NODES[0], answer(1, true));
-        assert_eq!(told(2, start), Told::Ask(vec![]));
-        assert_eq!(told(2, start + ORDER_AGAIN), Told::Ask(NODES[1..].to_vec()));
-        assert_eq!(told(3, start), Told::All(notes(1)), "where all have to sync, one has everything");
+        assert_eq!(collected(2, start), Collected::Ask(vec![]));
+        assert_eq!(collected(2, start + ORDER_AGAIN), Collected::Ask(NODES[1..].to_vec()));
+        assert_eq!(collected(3, start), Collected::All(records(1)), "where all have to sync, one has everything");
         journals.answered(CHUNK, NODES[2], answer(3, true));
-        assert_eq!(told(2, start), Told::All(notes(3)));
-        assert_eq!(told(1, start), Told::Ask(vec![]), "where one is enough, only all know it");
+        assert_eq!(collected(2, start), Collected::All(records(3)));
+        assert_eq!(collected(1, start), Collected::Ask(vec![]), "where one is enough, only all know it");
         journals.ended(CHUNK);
-        assert_eq!(told(2, start), Told::Ask(NODES.to_vec()));
+        assert_eq!(collected(2, start), Collected::Ask(NODES.to_vec()));
     }
 
     #[test]
     fn a_damaged_replica_is_asked_and_not_relied_upon() {
         let (journals, start) = (Journals::default(), Instant::now());
-        let told = |gone: &dyn Fn(NodeId) -> bool| journals.told(CHUNK, &NODES, 2, gone, start);
-        told(&|_| false);
+        let collected = |gone: &dyn Fn(NodeId) -> bool| journals.collected(CHUNK, &NODES, 2, gone, start);
+        collected(&|_| false);
         journals.answered(CHUNK, NODES[0], answer(4, false));
         journals.answered(CHUNK, NODES[1], answer(2, true));
-        assert_eq!(told(&|_| false), Told::Ask(vec![]));
-        assert_eq!(told(&|node| node == NODES[2]), Told::All(notes(4)), "nothing better will come");
+        assert_eq!(collected(&|_| false), Collected::Ask(vec![]));
+        assert_eq!(collected(&|node| node == NODES[2]), Collected::All(records(4)), "nothing better will come");
         journals.answered(CHUNK, NODES[2], answer(3, true));
-        assert_eq!(told(&|_| false), Told::All(notes(4)));
+        assert_eq!(collected(&|_| false), Collected::All(records(4)));
     }
 }

@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use dfs_meta::state::spread::Place;
 use dfs_planner::{placement, repair};
-use dfs_proto::msg::admin::{Duty, Liveness};
-use dfs_proto::msg::node::{Heartbeat, Pace, ScrubStatus, VolumeStatus};
+use dfs_proto::msg::admin::{AdminState, Liveness};
+use dfs_proto::msg::node::{Heartbeat, ScrubStatus, SyncLatency, VolumeStatus};
 use dfs_proto::{ChunkId, NodeId, Timestamp};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::pace::{Finding, Laggards};
 use super::reachability::Paths;
 use super::space::NodeSpace;
+use super::sync_latency::{Finding, Laggards};
 
 /// The contents of a datanode's last heartbeat.
 #[derive(Clone, Debug)]
@@ -34,7 +34,7 @@ pub struct Seen {
     /// few replies, the value comes from the heartbeat's timestamp, and is too low by the transit time.
     pub skew_ms: i64,
     pub scrub: ScrubStatus,
-    pub pace: Pace,
+    pub sync_latency: SyncLatency,
     pub place: Place,
     heard: Instant,
     gained_volume: Option<Instant>,
@@ -55,7 +55,7 @@ impl Seen {
         NodeSpace { usable_bytes: self.healthy().map(usable_bytes).sum(), growing }
     }
 
-    fn roomiest_bytes(&self) -> u64 {
+    fn most_free_bytes(&self) -> u64 {
         self.healthy().map(|volume| volume.free_bytes).max().unwrap_or(0)
     }
 
@@ -173,7 +173,7 @@ impl Nodes {
                 None => heartbeat.now.as_millis().saturating_sub(clock.as_millis()),
             },
             scrub: heartbeat.scrub,
-            pace: heartbeat.pace,
+            sync_latency: heartbeat.sync_latency,
             place: Place {
                 rack: heartbeat.rack.as_str().into(),
                 // A cluster on one machine may still have racks, as a trial.
@@ -192,8 +192,8 @@ impl Nodes {
         let Table { seen, laggards, .. } = &mut *table;
         let fresh = |other: &&Seen| now.saturating_duration_since(other.heard) < self.patience.suspect;
         let others = seen.iter().filter(|(id, _)| **id != node).map(|(_, other)| other).filter(fresh);
-        let Pace { syncs, sync_ms } = heartbeat.pace;
-        match laggards.take_in(node, heartbeat.pace, others.map(|other| other.pace), now) {
+        let SyncLatency { syncs, sync_ms } = heartbeat.sync_latency;
+        match laggards.take_in(node, heartbeat.sync_latency, others.map(|other| other.sync_latency), now) {
             Some(Finding::Avoided) => {
                 info!(%node, syncs, sync_ms, "datanode has had slow syncs; temporarily placing no new chunks on it");
             }
@@ -326,7 +326,7 @@ impl Nodes {
     pub fn for_placement(
         &self,
         nodes: &[NodeId],
-        duties: &BTreeMap<NodeId, Duty>,
+        admin_states: &BTreeMap<NodeId, AdminState>,
         now: Instant,
     ) -> Vec<placement::NodeView> {
         let table = self.table.lock();
@@ -337,8 +337,8 @@ impl Nodes {
                 liveness: self.judge(&table, *node, now).0,
                 free_bytes: seen.map_or(0, Seen::free_bytes),
                 total_bytes: seen.map_or(0, Seen::total_bytes),
-                roomiest_bytes: seen.map_or(0, Seen::roomiest_bytes),
-                writable: !duties.contains_key(node) && seen.is_some_and(|seen| seen.healthy().next().is_some()),
+                most_free_bytes: seen.map_or(0, Seen::most_free_bytes),
+                writable: !admin_states.contains_key(node) && seen.is_some_and(|seen| seen.healthy().next().is_some()),
                 load: seen.map_or(0, |seen| seen.open_chunks + seen.placed + seen.copying.len() as u32),
                 place: seen.map(|seen| seen.place.clone()).unwrap_or_default(),
             }
@@ -352,7 +352,7 @@ impl Nodes {
         nodes.iter().map(|node| table.seen.get(node).map(Seen::space).unwrap_or_default()).collect()
     }
 
-    pub fn note_file_systems(&self, node: NodeId, names: Vec<(String, String)>) {
+    pub fn record_file_systems(&self, node: NodeId, names: Vec<(String, String)>) {
         self.table.lock().file_systems.insert(node, names.into_iter().collect());
     }
 
@@ -403,7 +403,12 @@ impl Nodes {
     }
 
     /// The nodes as the repair planner sees them.
-    pub fn for_repair(&self, nodes: &[NodeId], duties: &BTreeMap<NodeId, Duty>, now: Instant) -> Vec<repair::NodeView> {
+    pub fn for_repair(
+        &self,
+        nodes: &[NodeId],
+        admin_states: &BTreeMap<NodeId, AdminState>,
+        now: Instant,
+    ) -> Vec<repair::NodeView> {
         let table = self.table.lock();
         let view = |node: &NodeId| {
             let seen = table.seen.get(node);
@@ -414,9 +419,9 @@ impl Nodes {
                 since_ms: since.as_millis() as u64,
                 free_bytes: seen.map_or(0, Seen::free_bytes),
                 total_bytes: seen.map_or(0, Seen::total_bytes),
-                roomiest_bytes: seen.map_or(0, Seen::roomiest_bytes),
-                writable: !duties.contains_key(node) && seen.is_some_and(|seen| seen.healthy().next().is_some()),
-                excused: matches!(duties.get(node), Some(Duty::Maintenance { .. })),
+                most_free_bytes: seen.map_or(0, Seen::most_free_bytes),
+                writable: !admin_states.contains_key(node) && seen.is_some_and(|seen| seen.healthy().next().is_some()),
+                excused: matches!(admin_states.get(node), Some(AdminState::Maintenance { .. })),
                 scanned: seen.is_some_and(|seen| seen.scanned),
                 place: seen.map(|seen| seen.place.clone()).unwrap_or_default(),
             }
@@ -492,7 +497,7 @@ mod tests {
             now: Timestamp { secs: 100, nanos: 0 },
             skew: None,
             scrub: ScrubStatus::default(),
-            pace: Pace::default(),
+            sync_latency: SyncLatency::default(),
             rack: String::new(),
         }
     }
@@ -513,7 +518,7 @@ mod tests {
         let beat = |boot| Heartbeat { volumes: vec![volume("/a"), volume("/b")], ..heartbeat(boot, false) };
         for (node, second) in ids.into_iter().zip(["shared", "own"]) {
             nodes.heard(node, &beat(1), start, clock);
-            nodes.note_file_systems(node, vec![("/a".into(), "shared".into()), ("/b".into(), second.into())]);
+            nodes.record_file_systems(node, vec![("/a".into(), "shared".into()), ("/b".into(), second.into())]);
         }
         assert_eq!(nodes.disk_space(&ids, start), (60 * GIB, 24 * GIB));
         let views = nodes.for_statfs(&ids, start);

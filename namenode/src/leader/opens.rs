@@ -121,7 +121,7 @@ impl Opens {
     }
 
     /// Records that an open is for writing.
-    pub fn note_writer(&self, session: SessionId, inode: InodeId) {
+    pub fn record_writer(&self, session: SessionId, inode: InodeId) {
         let mut known = self.known.lock();
         if known.by_session.get(&session).is_some_and(|open| open.contains(&inode)) {
             known.presume_writer(session, inode);
@@ -153,7 +153,7 @@ impl Opens {
     }
 
     /// Records that these files are open only for reading, except those with a registration after `number`.
-    pub fn note_readers(&self, session: SessionId, inodes: &[InodeId], number: u64) {
+    pub fn record_readers(&self, session: SessionId, inodes: &[InodeId], number: u64) {
         let mut known = self.known.lock();
         for inode in inodes {
             if known.writable.get(&(*inode, session)).is_some_and(|registered| *registered <= number) {
@@ -361,8 +361,8 @@ mod tests {
         opens.announced(B, &[FILE], true).unwrap();
         assert_eq!(opens.writable_in(A, Some(FILE)).1, [reopened]);
         let (number, listed) = opens.writable_in(A, None);
-        opens.note_writer(A, reopened);
-        opens.note_readers(A, &listed, number);
+        opens.record_writer(A, reopened);
+        opens.record_readers(A, &listed, number);
         assert_eq!(opens.writable(), [(FILE, B), (reopened, A)]);
         assert!(opens.is_open(A, FILE));
     }

@@ -45,7 +45,7 @@ enum Kind {
     Verify,
     EndAppends,
     Scrub,
-    Gather,
+    Compact,
     EndJournal,
     CheckStripe,
     Move,
@@ -144,7 +144,7 @@ impl Kind {
             | Kind::Move
             | Kind::Verify
             | Kind::EndAppends
-            | Kind::Gather
+            | Kind::Compact
             | Kind::EndJournal
             | Kind::CheckStripe => true,
             Kind::Seal | Kind::Delete | Kind::Scrub => false,
@@ -160,9 +160,9 @@ fn key(order: &Order) -> (Kind, ChunkId, Epoch) {
         Order::MoveToClass { chunk, epoch, .. } => (Kind::Move, *chunk, *epoch),
         Order::Verify { chunk, epoch, .. } => (Kind::Verify, *chunk, *epoch),
         Order::EndAppends { chunk, epoch } => (Kind::EndAppends, *chunk, *epoch),
-        Order::Gather { chunk, epoch, .. } => (Kind::Gather, *chunk, *epoch),
+        Order::Compact { chunk, epoch, .. } => (Kind::Compact, *chunk, *epoch),
         Order::EndJournal { chunk, epoch, .. } => (Kind::EndJournal, *chunk, *epoch),
-        Order::Encode { chunk, epoch, .. } => (Kind::Gather, *chunk, *epoch),
+        Order::Encode { chunk, epoch, .. } => (Kind::Compact, *chunk, *epoch),
         Order::CheckStripe { id, .. } => (Kind::CheckStripe, *id, Epoch::FIRST),
         Order::Rebuild { chunk, epoch, .. } => (Kind::Copy, *chunk, *epoch),
         // A scrub covers the whole datanode, and the latest request wins.

@@ -66,7 +66,7 @@ impl PeerReads {
 fn sources(order: &Order) -> Vec<ChunkId> {
     match order {
         Order::Copy { chunk, .. } | Order::CopyToClass { chunk, .. } => vec![*chunk],
-        Order::Gather { sources, .. } => sources.iter().map(|source| source.chunk).collect(),
+        Order::Compact { sources, .. } => sources.iter().map(|source| source.chunk).collect(),
         Order::Encode { stripe, .. } | Order::CheckStripe { stripe, .. } | Order::Rebuild { stripe, .. } => {
             stripe.layout.members.iter().map(|member| member.chunk).collect()
         }

@@ -174,9 +174,9 @@ pub fn class_space(view: &dyn View, nodes: &Nodes) -> Result<Vec<(NodeId, Class,
 /// The datanodes that could take part in a move, sorted by ID.
 fn for_hashing(nodes: &[NodeView]) -> Vec<placement::NodeView> {
     let view = |view: &NodeView| {
-        let NodeView { node, liveness, free_bytes, total_bytes, roomiest_bytes, writable, .. } = *view;
+        let NodeView { node, liveness, free_bytes, total_bytes, most_free_bytes, writable, .. } = *view;
         let place = view.place.clone();
-        placement::NodeView { node, liveness, free_bytes, total_bytes, roomiest_bytes, writable, load: 0, place }
+        placement::NodeView { node, liveness, free_bytes, total_bytes, most_free_bytes, writable, load: 0, place }
     };
     let serving = nodes.iter().filter(|node| node.liveness == Liveness::Live && node.writable);
     let mut views: Vec<_> = serving.map(view).collect();

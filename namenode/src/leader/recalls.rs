@@ -66,9 +66,9 @@ impl Recalls {
 }
 
 /// Asks the sessions to return these delegations.
-pub fn recall_all(namenode: &Namenode, private: Vec<(InodeId, SessionId)>) {
+pub fn recall_all(namenode: &Namenode, delegated: Vec<(InodeId, SessionId)>) {
     let mut by_session: BTreeMap<SessionId, Vec<InodeId>> = BTreeMap::new();
-    for (inode, session) in private {
+    for (inode, session) in delegated {
         if let Ok(Some(journal)) = namenode.read(|view| leased_journal(view, inode)) {
             namenode.recalls.leased.lock().insert(inode, journal.chunk);
         }
@@ -77,13 +77,13 @@ pub fn recall_all(namenode: &Namenode, private: Vec<(InodeId, SessionId)>) {
     for (session, inodes) in by_session {
         let waiters =
             inodes.iter().map(|inode| namenode.term.lock_waits.count(*inode) + namenode.recalls.queued(*inode)).max();
-        namenode.watches.recall(session, &inodes, u32::try_from(waiters.unwrap_or(0)).unwrap_or(u32::MAX));
+        namenode.cache_registry.recall(session, &inodes, u32::try_from(waiters.unwrap_or(0)).unwrap_or(u32::MAX));
     }
 }
 
 /// Whether all these inodes wait for journals of ended sessions, which the leader has long failed to read.
-fn is_stuck(namenode: &Namenode, view: &dyn View, private: &[(InodeId, SessionId)]) -> Result<bool, Fault> {
-    for (inode, _) in private {
+fn is_stuck(namenode: &Namenode, view: &dyn View, delegated: &[(InodeId, SessionId)]) -> Result<bool, Fault> {
+    for (inode, _) in delegated {
         if !rows::journal(view, *inode)?.is_some_and(|row| namenode.term.journals.is_overdue(row.chunk, Instant::now()))
         {
             return Ok(false);
@@ -130,15 +130,15 @@ impl<'a> Recall<'a> {
         tokio::pin!(progress);
         // No notification is missed from here on.
         progress.as_mut().enable();
-        let private = self.namenode.read(in_the_way)?;
-        if private.is_empty() {
+        let delegated = self.namenode.read(in_the_way)?;
+        if delegated.is_empty() {
             return Ok(true);
         }
         let wait = if self.asker.is_some() { SESSION_WAIT } else { WAIT };
         let has_waited = self.since.get_or_insert_with(Instant::now).elapsed() >= wait;
-        let is_stuck = self.namenode.read(|view| is_stuck(self.namenode, view, &private))?;
+        let is_stuck = self.namenode.read(|view| is_stuck(self.namenode, view, &delegated))?;
         if is_stuck || has_waited {
-            let holder = private[0].1;
+            let holder = delegated[0].1;
             let message = if self.namenode.read(|view| rows::session(view, holder))?.is_none() {
                 "cannot recover the data that a disconnected client synced to this file: too few of its \
                  journal's datanodes and volumes respond"
@@ -153,7 +153,7 @@ impl<'a> Recall<'a> {
             };
             return Err(WireError::new(ErrorKind::Timeout, message));
         }
-        recall_all(self.namenode, private);
+        recall_all(self.namenode, delegated);
         tokio::select! {
             () = progress => {}
             () = tokio::time::sleep(ASK_AGAIN) => {}

@@ -35,7 +35,7 @@ impl Leases {
         self.last_contact.map_or(now, |last| now.min(last + QUIET_MAX.min(self.lease / 3)))
     }
 
-    fn note_contact(&mut self, now: Instant) {
+    fn record_contact(&mut self, now: Instant) {
         let uncounted = now - self.counted_until(now);
         if !uncounted.is_zero() {
             self.sessions.values_mut().for_each(|lease| lease.renewed = now.min(lease.renewed + uncounted));
@@ -183,8 +183,8 @@ impl Sessions {
     }
 
     /// Records that requests reach this leader while a majority confirms it.
-    pub fn note_contact(&self, now: Instant) {
-        self.0.lock().note_contact(now);
+    pub fn record_contact(&self, now: Instant) {
+        self.0.lock().record_contact(now);
     }
 }
 
@@ -199,7 +199,7 @@ mod tests {
     }
 
     fn heartbeats(sessions: &Sessions, from: Instant, time: Duration) {
-        (0..=time.as_secs()).for_each(|second| sessions.note_contact(from + Duration::from_secs(second)));
+        (0..=time.as_secs()).for_each(|second| sessions.record_contact(from + Duration::from_secs(second)));
     }
 
     #[test]
@@ -238,7 +238,7 @@ mod tests {
         for second in 0..60 {
             sessions.renew(SessionId(1), NodeId(7), start + Duration::from_secs(second)).unwrap();
         }
-        sessions.note_contact(start + 4 * LEASE);
+        sessions.record_contact(start + 4 * LEASE);
         assert_eq!(sessions.expired(10, start + 4 * LEASE), []);
     }
 

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
-use super::Watches;
+use super::CacheRegistry;
 
 /// The snapshot goes ahead without a client that has not flushed after this long.
 const STORE: Duration = Duration::from_secs(10);
@@ -89,7 +89,7 @@ impl Taking<'_> {
     /// write, each with whether it counts even while it has no watch stream.
     pub async fn store_all(
         &self,
-        watches: &Watches,
+        cache_registry: &CacheRegistry,
         clients: impl Fn() -> Result<BTreeMap<SessionId, bool>, WireError>,
     ) -> Result<BTreeSet<SessionId>, WireError> {
         let numbers = if self.snapshots.spans_groups() { SPANNING_FLUSHES..u64::MAX } else { 1..SPANNING_FLUSHES };
@@ -101,10 +101,11 @@ impl Taking<'_> {
             let progress = self.snapshots.progress.notified();
             tokio::pin!(progress);
             progress.as_mut().enable();
-            watches.ask_to_flush(number, &mut streams);
+            cache_registry.ask_to_flush(number, &mut streams);
             let mut awaited = clients()?;
-            awaited
-                .retain(|session, is_required| is_unconfirmed(session) && (*is_required || watches.is_open(*session)));
+            awaited.retain(|session, is_required| {
+                is_unconfirmed(session) && (*is_required || cache_registry.is_open(*session))
+            });
             if awaited.is_empty() || Instant::now() >= until {
                 return Ok(awaited.into_keys().collect());
             }
@@ -131,20 +132,20 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn who_does_not_say_in_time_that_everything_is_stored_is_left_behind() {
-        let (snapshots, watches) = (Snapshots::default(), Watches::default());
-        let (_, mut quick) = watches.begin(SessionId(1), Moment::now());
-        let (_, _slow) = watches.begin(SessionId(2), Moment::now());
+        let (snapshots, cache_registry) = (Snapshots::default(), CacheRegistry::default());
+        let (_, mut quick) = cache_registry.begin(SessionId(1), Moment::now());
+        let (_, _slow) = cache_registry.begin(SessionId(2), Moment::now());
         let taking = snapshots.begin().unwrap();
         assert!(snapshots.is_taking() && snapshots.begin().is_none());
         let answer = async {
-            let number = quick.recv().await.unwrap().revocation.store;
+            let number = quick.recv().await.unwrap().base.store;
             snapshots.stored(SessionId(2), number ^ 1);
             snapshots.stored(SessionId(1), number);
             // It is asked only once.
             quick.recv().await
         };
         let ended = tokio::select! {
-            late = taking.store_all(&watches, || Ok([1, 2].map(|id| (SessionId(id), false)).into())) => late.unwrap(),
+            late = taking.store_all(&cache_registry, || Ok([1, 2].map(|id| (SessionId(id), false)).into())) => late.unwrap(),
             _ = answer => panic!("asked again"),
         };
         assert_eq!(ended, [SessionId(2)].into());
@@ -154,30 +155,31 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn who_cannot_be_asked_yet_is_asked_later() {
-        let (snapshots, watches) = (Snapshots::default(), Watches::default());
+        let (snapshots, cache_registry) = (Snapshots::default(), CacheRegistry::default());
         let taking = snapshots.begin().unwrap();
         let late = async {
             tokio::time::sleep(Duration::from_secs(3)).await;
-            let (_, mut stream) = watches.begin(SessionId(1), Moment::now());
-            snapshots.stored(SessionId(1), stream.recv().await.unwrap().revocation.store);
+            let (_, mut stream) = cache_registry.begin(SessionId(1), Moment::now());
+            snapshots.stored(SessionId(1), stream.recv().await.unwrap().base.store);
             stream
         };
-        let (left, _stream) = tokio::join!(taking.store_all(&watches, || Ok([(SessionId(1), true)].into())), late);
+        let (left, _stream) =
+            tokio::join!(taking.store_all(&cache_registry, || Ok([(SessionId(1), true)].into())), late);
         assert!(left.unwrap().is_empty());
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_mount_is_asked_again_on_its_next_stream_and_a_reader_is_not_awaited() {
-        let (snapshots, watches) = (Snapshots::default(), Watches::default());
-        let (_, mut first) = watches.begin(SessionId(1), Moment::now());
-        let _reader = watches.begin(SessionId(2), Moment::now());
+        let (snapshots, cache_registry) = (Snapshots::default(), CacheRegistry::default());
+        let (_, mut first) = cache_registry.begin(SessionId(1), Moment::now());
+        let _reader = cache_registry.begin(SessionId(2), Moment::now());
         let taking = snapshots.begin().unwrap();
         let mount = tokio::time::timeout(STORE, async {
             first.recv().await.unwrap();
-            let (_, mut second) = watches.begin(SessionId(1), Moment::now());
-            snapshots.stored(SessionId(1), second.recv().await.unwrap().revocation.store);
+            let (_, mut second) = cache_registry.begin(SessionId(1), Moment::now());
+            snapshots.stored(SessionId(1), second.recv().await.unwrap().base.store);
         });
         let clients = || Ok([(SessionId(1), true), (SessionId(3), false)].into());
-        assert!(tokio::join!(taking.store_all(&watches, clients), mount).0.unwrap().is_empty());
+        assert!(tokio::join!(taking.store_all(&cache_registry, clients), mount).0.unwrap().is_empty());
     }
 }

@@ -309,7 +309,7 @@ mod tests {
                 liveness: Liveness::Live,
                 free_bytes: (chunks + 1) * CHUNK,
                 total_bytes: number << 40,
-                roomiest_bytes: (chunks + 1) * CHUNK,
+                most_free_bytes: (chunks + 1) * CHUNK,
                 writable: true,
                 load: 0,
                 place: Place::default(),

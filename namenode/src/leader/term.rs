@@ -9,7 +9,7 @@ use super::peer_reads::PeerReads;
 use super::rates::Rates;
 use super::savings::Savings;
 use super::{
-    Board, CheckIns, Gatherings, Inquiries, Journals, LockWaits, Losses, Orders, Placer, Reports, Space, Tokens,
+    CheckIns, Compactions, Inquiries, Journals, LockWaits, Losses, Orders, Placer, RepairState, Reports, Space, Tokens,
 };
 use crate::server::moves::Moves;
 
@@ -25,8 +25,8 @@ pub struct TermState {
     pub space: Space,
     pub moves: Moves,
     pub losses: Losses,
-    pub board: Board,
-    pub gatherings: Gatherings,
+    pub repair_state: RepairState,
+    pub compactions: Compactions,
     pub journals: Journals,
     /// In safe mode: a backup that datanodes remember and the restored state lacks.
     pub newer_backup: Mutex<Option<KnownBackup>>,
@@ -52,8 +52,8 @@ impl TermState {
             space,
             moves,
             losses,
-            board,
-            gatherings,
+            repair_state,
+            compactions,
             journals,
             newer_backup,
             traces,
@@ -72,8 +72,8 @@ impl TermState {
         space.clear();
         moves.clear();
         losses.clear();
-        board.clear();
-        gatherings.clear();
+        repair_state.clear();
+        compactions.clear();
         journals.clear();
         *newer_backup.lock() = None;
         *traces.lock() = Traces::default();

@@ -133,7 +133,7 @@ impl Tokens {
     }
 
     /// Tells a mount that an open comes without a token. The receiver gets its acknowledgement.
-    pub fn tell_shared(&self, session: SessionId, inode: InodeId) -> oneshot::Receiver<()> {
+    pub fn report_shared(&self, session: SessionId, inode: InodeId) -> oneshot::Receiver<()> {
         self.change(|state, _| {
             state.table.told(session, inode);
             state.notify(session, |number| ToMount::Shared { inode, number })
@@ -141,9 +141,9 @@ impl Tokens {
     }
 
     /// Tells the other mounts that may have a file open that `writer` has extended it. The receivers get their acknowledgements.
-    pub fn tell_extended(&self, writer: SessionId, inode: InodeId) -> Vec<oneshot::Receiver<()>> {
+    pub fn report_extended(&self, writer: SessionId, inode: InodeId) -> Vec<oneshot::Receiver<()>> {
         self.change(|state, now| {
-            let others = state.table.to_tell_of_size(writer, inode, now);
+            let others = state.table.to_notify_of_size(writer, inode, now);
             others.into_iter().map(|other| state.notify(other, |number| ToMount::Extended { inode, number })).collect()
         })
     }
@@ -203,12 +203,13 @@ impl Tokens {
         self.0.lock().table.releases()
     }
 
-    /// Those of the `watchers` that would keep using their cached attributes of a file that `writer` may write.
-    pub fn unaware(&self, writer: SessionId, inode: InodeId, mut watchers: Vec<SessionId>) -> Vec<SessionId> {
+    /// Those of the `caching_sessions` that would keep using their cached attributes of a file that `writer` may write.
+    pub fn unaware(&self, writer: SessionId, inode: InodeId, mut caching_sessions: Vec<SessionId>) -> Vec<SessionId> {
         let table = &self.0.lock().table;
-        watchers
-            .retain(|watcher| *watcher != writer && table.may_write(writer, inode) && !table.is_told(*watcher, inode));
-        watchers
+        caching_sessions.retain(|caching_session| {
+            *caching_session != writer && table.may_write(writer, inode) && !table.is_told(*caching_session, inode)
+        });
+        caching_sessions
     }
 
     pub fn closed(&self, session: SessionId, inodes: &[InodeId]) {

@@ -1,7 +1,7 @@
 //! The state of the whole cluster, which only the leader knows and exports.
 
 use dfs_metrics::Sample;
-use dfs_proto::msg::admin::{DatanodeStatus, Duty, Liveness, Status};
+use dfs_proto::msg::admin::{AdminState, DatanodeStatus, Liveness, Status};
 use dfs_proto::msg::stripes::StripeStatus;
 
 pub fn sample(status: &Status, sample: &Sample) {
@@ -66,7 +66,7 @@ fn datanode(node: &DatanodeStatus, sample: &Sample) {
     let (id, addr) = (node.node.to_string(), node.addr.to_string());
     let labels = [("datanode", id.as_str()), ("addr", addr.as_str()), ("rack", node.rack.as_str())];
     let flag = |is: bool| f64::from(u8::from(is));
-    let expected = matches!(node.duty, Duty::Serving | Duty::Decommissioning { .. });
+    let expected = matches!(node.admin_state, AdminState::Serving | AdminState::Decommissioning { .. });
     for (name, help, value) in [
         (
             "dfs_cluster_datanode_live",

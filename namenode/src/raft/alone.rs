@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use dfs_meta::{Body, Command};
+use dfs_meta::{Command, StampedCommand};
 use dfs_proto::{NodeId, Timestamp, codec};
 use openraft::{CommittedLeaderId, EntryPayload, Membership};
 
@@ -50,11 +50,12 @@ pub fn go_alone(own: u64, member: &Member, data_dir: &Path) -> Result<(), StoreE
     let id = |behind: u64| LogId::new(CommittedLeaderId::new(term, own), last.index + behind);
     members.remove(&own);
     let others = members.into_keys().map(NodeId).collect();
-    let command = Command { now: Clock::default().now(), body: Body::Recover { survivor: NodeId(own), others } };
+    let stamped =
+        StampedCommand { now: Clock::default().now(), command: Command::Recover { survivor: NodeId(own), others } };
     let alone = Membership::new(vec![BTreeSet::from([own])], BTreeMap::from([(own, member.clone())]));
     let entries = [
         Entry { log_id: id(1), payload: EntryPayload::Membership(alone) },
-        Entry { log_id: id(2), payload: EntryPayload::Normal(Batch::new(&[encode(&command)?])) },
+        Entry { log_id: id(2), payload: EntryPayload::Normal(Batch::new(&[encode(&stamped)?])) },
     ];
     let mut changes = Vec::new();
     if is_cut {

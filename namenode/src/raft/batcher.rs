@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use dfs_meta::{Body, Command, Outcome};
+use dfs_meta::{Command, Outcome, StampedCommand};
 use dfs_proto::codec;
 use dfs_proto::limits::RAFT_FRAME_MAX;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -34,7 +34,7 @@ const COMMAND_MAX: usize = RAFT_FRAME_MAX - (64 << 10);
 pub type Kept = Box<dyn Send>;
 
 struct Proposal {
-    body: Body,
+    command: Command,
     kept: Option<Kept>,
     reply: oneshot::Sender<Result<Outcome, ProposeError>>,
 }
@@ -109,14 +109,14 @@ impl Batcher {
 
     /// Stamps and proposes a command, and returns the outcome of applying it. If the future is dropped earlier, the
     /// command may or may not be applied; `kept` lives until that is decided.
-    pub async fn propose(&self, body: Body, kept: Option<Kept>) -> Result<Outcome, ProposeError> {
+    pub async fn propose(&self, command: Command, kept: Option<Kept>) -> Result<Outcome, ProposeError> {
         if self.pauses.load(Ordering::SeqCst) > 0 {
             return Err(ProposeError::Unavailable(
                 "this namenode is not ready to act as leader, or is transferring leadership".into(),
             ));
         }
         let (reply, outcome) = oneshot::channel();
-        self.queue.try_send(Proposal { body, kept, reply }).map_err(|error| match error {
+        self.queue.try_send(Proposal { command, kept, reply }).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => {
                 ProposeError::Unavailable("too many metadata changes are waiting".into())
             }
@@ -180,13 +180,13 @@ struct Answer {
 /// Stamps a proposal with the time and encodes it. Returns `None` if it is dropped, for example because its proposer
 /// has given up.
 fn stamp(proposal: Proposal, clock: &Clock) -> Option<(Vec<u8>, Answer)> {
-    let Proposal { body, kept, reply } = proposal;
+    let Proposal { command, kept, reply } = proposal;
     if reply.is_closed() {
         return None;
     }
-    let too_long = match codec::encode(&Command { now: clock.now(), body }) {
-        Ok(command) if command.len() <= COMMAND_MAX => return Some((command, Answer { reply, kept })),
-        Ok(command) => format!("the command is {} bytes long; the limit is {COMMAND_MAX}", command.len()),
+    let too_long = match codec::encode(&StampedCommand { now: clock.now(), command }) {
+        Ok(encoded) if encoded.len() <= COMMAND_MAX => return Some((encoded, Answer { reply, kept })),
+        Ok(encoded) => format!("the command is {} bytes long; the limit is {COMMAND_MAX}", encoded.len()),
         Err(error) => error.to_string(),
     };
     // The proposer may have given up.
@@ -248,7 +248,7 @@ mod tests {
         let batcher = batcher(permits.clone(), sender);
         let (first, mut of_first) = kept();
         {
-            let mut proposal = pin!(batcher.propose(Body::CheckState, first));
+            let mut proposal = pin!(batcher.propose(Command::CheckState, first));
             let mut context = Context::from_waker(Waker::noop());
             assert!(proposal.as_mut().poll(&mut context).is_pending());
             begun.wait_for(|count| *count == 1).await.unwrap();
@@ -256,7 +256,7 @@ mod tests {
         // A command that is still queued when its proposer gives up is never proposed.
         let (second, mut of_second) = kept();
         {
-            let mut proposal = pin!(batcher.propose(Body::CheckState, second));
+            let mut proposal = pin!(batcher.propose(Command::CheckState, second));
             let mut context = Context::from_waker(Waker::noop());
             assert!(proposal.as_mut().poll(&mut context).is_pending());
         }
@@ -266,7 +266,7 @@ mod tests {
         of_first.changed().await.unwrap_err();
         of_second.changed().await.unwrap_err();
         let (third, of_third) = kept();
-        batcher.propose(Body::CheckState, third).await.unwrap().unwrap();
+        batcher.propose(Command::CheckState, third).await.unwrap().unwrap();
         assert!(of_third.has_changed().is_err(), "it is over before the proposer hears of it");
         assert_eq!(*begun.borrow(), 2);
     }
@@ -275,7 +275,7 @@ mod tests {
     async fn a_command_that_no_follower_would_take_is_refused_and_the_next_is_not() {
         let (permits, (begun, _)) = (Arc::new(Semaphore::new(1)), watch::channel(0));
         let batcher = batcher(permits, begun);
-        let held_by = |sessions: usize| Body::Holders {
+        let held_by = |sessions: usize| Command::Holders {
             changes: vec![dfs_meta::HolderChange {
                 inode: dfs_proto::InodeId(2),
                 leave: Vec::new(),

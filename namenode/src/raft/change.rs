@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dfs_proto::limits::{NAMENODES_MAX, NODE_NAME_MAX};
 use dfs_proto::{ErrorKind, WireError};
 
-use super::node::Standing;
+use super::node::RaftStatus;
 use super::types::Member;
 
 /// A membership change that an administrator requests.
@@ -45,7 +45,7 @@ pub struct Steps {
 
 /// The state of the group when a change is requested.
 pub struct Picture<'a> {
-    pub standing: &'a Standing,
+    pub raft_status: &'a RaftStatus,
     /// Every ID that was ever used, and whether it is retired.
     pub used: &'a BTreeMap<u64, bool>,
     pub reachable: &'a dyn Fn(u64) -> bool,
@@ -56,8 +56,8 @@ pub struct Picture<'a> {
 /// # Errors
 /// `InvalidArgument` if the change is not allowed; `Unavailable` while another change is being completed.
 pub fn plan(change: &Change, picture: &Picture<'_>) -> Result<Steps, WireError> {
-    let standing = picture.standing;
-    let [voters] = &standing.voters[..] else {
+    let raft_status = picture.raft_status;
+    let [voters] = &raft_status.voters[..] else {
         return Err(WireError::new(ErrorKind::Unavailable, "an earlier membership change is still being completed"));
     };
     let mut steps = Steps::default();
@@ -78,8 +78,8 @@ pub fn plan(change: &Change, picture: &Picture<'_>) -> Result<Steps, WireError> 
         if new.is_some_and(|(new, _)| new == id) {
             return refuse("the replacement namenode needs a different id");
         }
-        if standing.members.contains_key(&id) {
-            steps.hand_over = id == standing.node;
+        if raft_status.members.contains_key(&id) {
+            steps.hand_over = id == raft_status.node;
             next.remove(&id);
             steps.forget = (!voters.contains(&id)).then_some(id);
         } else if !picture.used.contains_key(&id) {
@@ -101,7 +101,7 @@ fn refuse<T>(text: impl Into<String>) -> Result<T, WireError> {
 
 /// `gone` is the member that the new one replaces. It may be the same machine, with a new disk and the same addresses.
 fn check_newcomer(id: u64, member: &Member, gone: Option<u64>, picture: &Picture<'_>) -> Result<(), WireError> {
-    let members = &picture.standing.members;
+    let members = &picture.raft_status.members;
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
     if member.name.is_empty() || member.name.len() > NODE_NAME_MAX || !member.name.bytes().all(plain) {
         return refuse(format!("a name must have 1 to {NODE_NAME_MAX} letters, digits, dots, dashes or underscores"));
@@ -148,7 +148,7 @@ fn check_majority(next: &BTreeSet<u64>, steps: &Steps, picture: &Picture<'_>) ->
         return refuse("the last voting namenode cannot be removed");
     }
     let learning = steps.learn.as_ref().map(|(id, _)| *id);
-    let answers = |id: &u64| *id == picture.standing.node || Some(*id) == learning || (picture.reachable)(*id);
+    let answers = |id: &u64| *id == picture.raft_status.node || Some(*id) == learning || (picture.reachable)(*id);
     let silent: Vec<String> = next.iter().filter(|id| !answers(id)).map(u64::to_string).collect();
     if (next.len() - silent.len()) * 2 > next.len() {
         return Ok(());
@@ -174,21 +174,21 @@ mod tests {
         Change::Add { id, member: member(id) }
     }
 
-    fn standing(voters: &[u64], learners: &[u64]) -> Standing {
-        Standing {
+    fn raft_status(voters: &[u64], learners: &[u64]) -> RaftStatus {
+        RaftStatus {
             node: 1,
             leader: Some(1),
             members: voters.iter().chain(learners).map(|id| (*id, member(*id))).collect(),
             voters: vec![voters.iter().copied().collect()],
-            ..Standing::default()
+            ..RaftStatus::default()
         }
     }
 
     /// The steps in a group in which `dead` do not answer and the IDs in `retired` are retired.
-    fn steps(change: &Change, standing: &Standing, dead: &[u64], retired: &[u64]) -> Result<Steps, ErrorKind> {
-        let mut used: BTreeMap<u64, bool> = standing.members.keys().map(|id| (*id, false)).collect();
+    fn steps(change: &Change, raft_status: &RaftStatus, dead: &[u64], retired: &[u64]) -> Result<Steps, ErrorKind> {
+        let mut used: BTreeMap<u64, bool> = raft_status.members.keys().map(|id| (*id, false)).collect();
         used.extend(retired.iter().map(|id| (*id, true)));
-        let picture = Picture { standing, used: &used, reachable: &|id| !dead.contains(&id) };
+        let picture = Picture { raft_status, used: &used, reachable: &|id| !dead.contains(&id) };
         plan(change, &picture).map_err(|error| error.kind)
     }
 
@@ -196,7 +196,7 @@ mod tests {
 
     #[test]
     fn a_newcomer_learns_and_then_votes() {
-        let done = steps(&add(4), &standing(&[1, 2, 3], &[]), &[], &[]).unwrap();
+        let done = steps(&add(4), &raft_status(&[1, 2, 3], &[]), &[], &[]).unwrap();
         assert_eq!(done.learn, Some((4, member(4))));
         assert_eq!(done.voters, Some([1, 2, 3, 4].into()));
         assert!(!done.hand_over && done.retire.is_none());
@@ -204,28 +204,28 @@ mod tests {
 
     #[test]
     fn an_attempt_that_was_cut_off_is_taken_up_and_a_finished_one_is_done() {
-        let learner = standing(&[1, 2, 3], &[4]);
-        assert_eq!(steps(&add(4), &learner, &[], &[]), steps(&add(4), &standing(&[1, 2, 3], &[]), &[], &[]));
-        assert_eq!(steps(&add(4), &standing(&[1, 2, 3, 4], &[]), &[], &[]), Ok(Steps::default()));
-        assert_eq!(steps(&Change::Remove { id: 4 }, &standing(&[1, 2, 3], &[]), &[], &[4]), Ok(Steps::default()));
+        let learner = raft_status(&[1, 2, 3], &[4]);
+        assert_eq!(steps(&add(4), &learner, &[], &[]), steps(&add(4), &raft_status(&[1, 2, 3], &[]), &[], &[]));
+        assert_eq!(steps(&add(4), &raft_status(&[1, 2, 3, 4], &[]), &[], &[]), Ok(Steps::default()));
+        assert_eq!(steps(&Change::Remove { id: 4 }, &raft_status(&[1, 2, 3], &[]), &[], &[4]), Ok(Steps::default()));
         // The voters were changed, and the leader died before the ID was retired.
         let used = BTreeMap::from([(4, false)]);
-        let standing = standing(&[1, 2, 3], &[]);
-        let picture = Picture { standing: &standing, used: &used, reachable: &|_| true };
+        let raft_status = raft_status(&[1, 2, 3], &[]);
+        let picture = Picture { raft_status: &raft_status, used: &used, reachable: &|_| true };
         let left = plan(&Change::Remove { id: 4 }, &picture).unwrap();
         assert_eq!(left, Steps { retire: Some(4), ..Steps::default() });
     }
 
     #[test]
     fn no_change_begins_while_another_is_half_done() {
-        let mut joint = standing(&[1, 2, 3], &[]);
+        let mut joint = raft_status(&[1, 2, 3], &[]);
         joint.voters.push([1, 2].into());
         assert_eq!(steps(&add(4), &joint, &[], &[]), Err(ErrorKind::Unavailable));
     }
 
     #[test]
     fn numbers_names_and_addresses_are_not_given_twice() {
-        let group = standing(&[1, 2, 3], &[]);
+        let group = raft_status(&[1, 2, 3], &[]);
         assert_eq!(steps(&add(4), &group, &[], &[4]), INVALID);
         let other = |member| Change::Add { id: 4, member };
         assert_eq!(steps(&other(Member { name: "nn2".into(), ..member(4) }), &group, &[], &[]), INVALID);
@@ -236,13 +236,13 @@ mod tests {
         }
         assert_eq!(steps(&Change::Add { id: 2, member: member(5) }, &group, &[], &[]), INVALID);
         let full: Vec<u64> = (1..=9).collect();
-        assert_eq!(steps(&add(10), &standing(&full, &[]), &[], &[]), INVALID);
+        assert_eq!(steps(&add(10), &raft_status(&full, &[]), &[], &[]), INVALID);
     }
 
     #[test]
     fn a_machine_that_has_lost_its_disk_gets_a_new_namenode_at_the_same_addresses() {
         let again = Member { name: "nn4".into(), ..member(3) };
-        let group = standing(&[1, 2, 3], &[]);
+        let group = raft_status(&[1, 2, 3], &[]);
         let replace = |old| Change::Replace { old, id: 4, member: again.clone() };
         assert_eq!(steps(&replace(3), &group, &[3], &[]).unwrap().voters, Some([1, 2, 4].into()));
         assert_eq!(steps(&replace(2), &group, &[3], &[]), INVALID, "that is where another one is");
@@ -251,7 +251,7 @@ mod tests {
 
     #[test]
     fn whoever_is_left_must_have_a_majority_that_answers() {
-        let three = standing(&[1, 2, 3], &[]);
+        let three = raft_status(&[1, 2, 3], &[]);
         // The new group would need both of its two members, and only one answers.
         assert_eq!(steps(&Change::Remove { id: 2 }, &three, &[3], &[]), INVALID);
         // The dead member itself can be removed.
@@ -261,22 +261,22 @@ mod tests {
         assert_eq!(steps(&add(4), &three, &[2, 3], &[]), INVALID);
         let replace = Change::Replace { old: 3, id: 4, member: member(4) };
         assert_eq!(steps(&replace, &three, &[3], &[]).unwrap().voters, Some([1, 2, 4].into()));
-        assert_eq!(steps(&Change::Remove { id: 1 }, &standing(&[1], &[]), &[], &[]), INVALID);
+        assert_eq!(steps(&Change::Remove { id: 1 }, &raft_status(&[1], &[]), &[], &[]), INVALID);
     }
 
     #[test]
     fn a_leader_that_is_to_go_hands_over_first() {
-        assert!(steps(&Change::Remove { id: 1 }, &standing(&[1, 2, 3], &[]), &[], &[]).unwrap().hand_over);
+        assert!(steps(&Change::Remove { id: 1 }, &raft_status(&[1, 2, 3], &[]), &[], &[]).unwrap().hand_over);
         let replace = Change::Replace { old: 1, id: 4, member: member(4) };
-        assert!(steps(&replace, &standing(&[1, 2, 3], &[]), &[], &[]).unwrap().hand_over);
+        assert!(steps(&replace, &raft_status(&[1, 2, 3], &[]), &[], &[]).unwrap().hand_over);
     }
 
     #[test]
     fn a_learner_is_forgotten_and_an_unknown_one_not_found() {
-        let done = steps(&Change::Remove { id: 4 }, &standing(&[1, 2, 3], &[4]), &[2], &[]).unwrap();
+        let done = steps(&Change::Remove { id: 4 }, &raft_status(&[1, 2, 3], &[4]), &[2], &[]).unwrap();
         assert_eq!(done, Steps { forget: Some(4), retire: Some(4), ..Steps::default() });
-        assert_eq!(steps(&Change::Remove { id: 7 }, &standing(&[1, 2, 3], &[]), &[], &[]), Err(ErrorKind::NotFound));
+        assert_eq!(steps(&Change::Remove { id: 7 }, &raft_status(&[1, 2, 3], &[]), &[], &[]), Err(ErrorKind::NotFound));
         let same = Change::Replace { old: 2, id: 2, member: member(2) };
-        assert_eq!(steps(&same, &standing(&[1, 2, 3], &[]), &[], &[]), INVALID);
+        assert_eq!(steps(&same, &raft_status(&[1, 2, 3], &[]), &[], &[]), INVALID);
     }
 }

@@ -24,7 +24,7 @@ use tracing::info;
 
 use super::links::Links;
 use super::log_store::Disk;
-use super::node::Standing;
+use super::node::RaftStatus;
 use super::prevote;
 use super::types::{LogId, Raft, Vote, VoteResponse};
 
@@ -57,7 +57,7 @@ pub struct Ear {
 struct Heard {
     timeouts: Timeouts,
     /// When to start an election if no leader is heard until then.
-    stand_at: Instant,
+    election_at: Instant,
     /// Until this time, a leader may rely on this node not to vote for another.
     promised_until: Instant,
     /// When an append was last accepted.
@@ -68,7 +68,7 @@ struct Heard {
 
 impl Ear {
     pub fn new(timeouts: Timeouts, now: Instant) -> Ear {
-        let heard = Heard { timeouts, stand_at: now, promised_until: now, appended: None, has_lost_leader: false };
+        let heard = Heard { timeouts, election_at: now, promised_until: now, appended: None, has_lost_leader: false };
         let ear =
             Ear { heard: Arc::new(Mutex::new(heard)), any: Arc::new(watch::channel(false).0), turn: Arc::default() };
         ear.put_off(now);
@@ -95,7 +95,7 @@ impl Ear {
     }
 
     /// Runs `elect`, unless a leader's lease may depend on this node. Raft itself does not check that.
-    pub async fn stand<T>(&self, elect: impl Future<Output = T>) -> Option<T> {
+    pub async fn start_election<T>(&self, elect: impl Future<Output = T>) -> Option<T> {
         let _turn = self.turn.try_write().ok()?;
         if self.is_promised(Instant::now()) { None } else { Some(elect.await) }
     }
@@ -110,7 +110,7 @@ impl Ear {
     fn objection(&self, now: Instant) {
         let mut heard = self.heard.lock();
         if now >= heard.promised_until {
-            heard.stand_at = now + draw(AGAIN);
+            heard.election_at = now + draw(AGAIN);
             heard.has_lost_leader = true;
         }
     }
@@ -144,7 +144,7 @@ impl Ear {
         // Another follower may have heard the leader up to a heartbeat later, and grants no vote until its own promise
         // expires. The range is many times the duration of a vote, so two nodes rarely start elections at once.
         // openraft alone would wait for a further fixed time between `min` and `max`.
-        heard.stand_at = now + heard.timeouts.max + draw(heard.timeouts.heartbeat..2 * heard.timeouts.heartbeat);
+        heard.election_at = now + heard.timeouts.max + draw(heard.timeouts.heartbeat..2 * heard.timeouts.heartbeat);
     }
 
     /// Reports that one write to this node's disk has `lasted` this long. Raft waits for the write and receives no
@@ -164,7 +164,7 @@ impl Ear {
     /// This node has become a candidate or has voted for one. Gives that election time to succeed.
     pub fn election(&self, now: Instant) {
         let mut heard = self.heard.lock();
-        heard.stand_at = heard.stand_at.max(now + draw(heard.timeouts.min..heard.timeouts.max));
+        heard.election_at = heard.election_at.max(now + draw(heard.timeouts.min..heard.timeouts.max));
     }
 
     /// Handles a voter's response to this node's candidacy `vote`, made with a log that ends at `last`.
@@ -172,7 +172,7 @@ impl Ear {
         let mut heard = self.heard.lock();
         if response.last_log_id <= last && response.vote > *vote {
             // The answer may be old, and a leader may have been heard since.
-            heard.stand_at = heard.stand_at.min(heard.promised_until.max(now + draw(AGAIN)));
+            heard.election_at = heard.election_at.min(heard.promised_until.max(now + draw(AGAIN)));
         }
     }
 
@@ -180,17 +180,17 @@ impl Ear {
     /// start elections at their different random times.
     fn pause(&self, is_idle: bool, now: Instant) -> Duration {
         let heard = self.heard.lock();
-        // `stand_at` never moves before `promised_until`. A write that counts in `disk_was_busy` spans a check.
+        // `election_at` never moves before `promised_until`. A write that counts in `disk_was_busy` spans a check.
         if is_idle && now + IDLE_TICK < heard.promised_until && 2 * IDLE_TICK <= heard.timeouts.min {
             crate::ticks::aligned(IDLE_TICK)
         } else {
-            heard.stand_at.saturating_duration_since(now).clamp(Duration::from_millis(1), TICK)
+            heard.election_at.saturating_duration_since(now).clamp(Duration::from_millis(1), TICK)
         }
     }
 
     /// Whether it is time to start an election. If so, schedules the next one.
     fn is_due(&self, now: Instant) -> bool {
-        let due = now >= self.heard.lock().stand_at;
+        let due = now >= self.heard.lock().election_at;
         if due {
             self.election(now);
         }
@@ -203,17 +203,17 @@ fn draw(range: Range<Duration>) -> Duration {
 }
 
 /// Runs until Raft ends.
-pub async fn run(raft: Raft, ear: Ear, disk: Disk, links: Links, mut standing: watch::Receiver<Standing>) {
+pub async fn run(raft: Raft, ear: Ear, disk: Disk, links: Links, mut raft_status: watch::Receiver<RaftStatus>) {
     let patience = ear.heard.lock().timeouts.min;
     // A node that is alone must notice a new member soon, to stop openraft's own timer.
     let mut has_peers = false;
     loop {
         tokio::time::sleep(ear.pause(has_peers && disk.busy().is_zero(), Instant::now())).await;
-        if standing.has_changed().is_err() {
+        if raft_status.has_changed().is_err() {
             return;
         }
         let (leads, alone, node) = {
-            let current = standing.borrow_and_update();
+            let current = raft_status.borrow_and_update();
             // No other node could lead, or would listen to this one.
             let alone = current.members.len() <= 1 || !current.members.contains_key(&current.node);
             (current.leads(), alone, current.node)
@@ -225,9 +225,9 @@ pub async fn run(raft: Raft, ear: Ear, disk: Disk, links: Links, mut standing: w
         if leads || alone {
             ear.put_off(Instant::now());
         } else if ear.is_due(Instant::now()) {
-            let before = standing.borrow().clone();
+            let before = raft_status.borrow().clone();
             let allowed = prevote::allows_election(&links, &before, disk.now().last, patience).await;
-            if standing.borrow().term != before.term {
+            if raft_status.borrow().term != before.term {
                 // Another election has started meanwhile.
                 continue;
             }
@@ -237,7 +237,7 @@ pub async fn run(raft: Raft, ear: Ear, disk: Disk, links: Links, mut standing: w
             };
             if !allowed {
                 ear.objection(Instant::now());
-            } else if let Some(Err(_)) = ear.stand(elect).await {
+            } else if let Some(Err(_)) = ear.start_election(elect).await {
                 return;
             }
         }
@@ -260,8 +260,8 @@ mod tests {
         assert!(ear.pause(true, start) > 4 * TICK);
         assert_eq!(ear.pause(false, start), TICK);
         assert_eq!(ear.pause(true, start + MAX - IDLE_TICK), TICK);
-        let stand_at = ear.heard.lock().stand_at;
-        assert_eq!(ear.pause(true, stand_at - TICK / 2), TICK / 2);
+        let election_at = ear.heard.lock().election_at;
+        assert_eq!(ear.pause(true, election_at - TICK / 2), TICK / 2);
     }
 
     fn log_id(term: u64, index: u64) -> Option<LogId> {
@@ -352,9 +352,9 @@ mod tests {
         let ear = Ear::new(TIMEOUTS, Instant::now());
         for accepted in [false, true] {
             tokio::time::sleep(2 * MAX).await;
-            let during = ear.append(ear.stand(async {}), |_| accepted).await;
+            let during = ear.append(ear.start_election(async {}), |_| accepted).await;
             assert_eq!(during, None);
-            assert_eq!(ear.stand(async {}).await.is_none(), accepted);
+            assert_eq!(ear.start_election(async {}).await.is_none(), accepted);
             assert_eq!(ear.follows_a_leader(Instant::now()), accepted);
         }
         assert!(!ear.follows_a_leader(Instant::now() + MAX));

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use dfs_golden::Golden;
-use dfs_meta::Command;
+use dfs_meta::StampedCommand;
 use dfs_proto::msg::backup::{BackupManifest, BackupPage};
 
 use super::network::{RaftReply, RaftRequest};
@@ -21,7 +21,7 @@ fn file(name: &str) -> PathBuf {
 #[test]
 fn commands_keep_their_bytes() {
     let mut golden = Golden::default();
-    golden.gated::<Command>().value("Batch", Batch::new(&[vec![1, 2, 3], vec![4]]));
+    golden.gated::<StampedCommand>().value("Batch", Batch::new(&[vec![1, 2, 3], vec![4]]));
     golden.check(&file("commands.txt"));
 }
 

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use tracing::{debug, info};
 
 use super::network::{RaftReply, RaftRequest};
-use super::node::{Consensus, Standing};
+use super::node::{Consensus, RaftStatus};
 use super::types::Raft;
 
 /// How long the successor may take to receive the rest of the log.
@@ -24,7 +24,7 @@ const TICK: Duration = Duration::from_millis(10);
 /// flight.
 const MARGIN: Duration = Duration::from_millis(20);
 /// The timeout of one request to start an election. The request is then repeated.
-const STAND: Duration = Duration::from_millis(200);
+const START_ELECTION_DEADLINE: Duration = Duration::from_millis(200);
 /// How long the election may take before the old leader resumes.
 const ELECTION: Duration = Duration::from_millis(1500);
 
@@ -77,19 +77,21 @@ impl Drop for Closed {
 }
 
 /// The next leader: `to`, or the reachable voter with the longest log.
-pub fn successor(standing: &Standing, to: Option<u64>, reachable: impl Fn(u64) -> bool) -> Result<u64, WireError> {
+pub fn successor(raft_status: &RaftStatus, to: Option<u64>, reachable: impl Fn(u64) -> bool) -> Result<u64, WireError> {
     let refuse = |text: String| Err(WireError::new(ErrorKind::InvalidArgument, text));
-    let others = |id: &u64| *id != standing.node && standing.voters.iter().all(|set| set.contains(id));
+    let others = |id: &u64| *id != raft_status.node && raft_status.voters.iter().all(|set| set.contains(id));
     if let Some(to) = to {
         return match to {
-            _ if !standing.members.contains_key(&to) => refuse(format!("namenode {to} is not a member of the group")),
-            _ if to != standing.node && !others(&to) => refuse(format!("namenode {to} is not a voting member")),
-            _ if to != standing.node && !reachable(to) => refuse(format!("namenode {to} is not responding")),
+            _ if !raft_status.members.contains_key(&to) => {
+                refuse(format!("namenode {to} is not a member of the group"))
+            }
+            _ if to != raft_status.node && !others(&to) => refuse(format!("namenode {to} is not a voting member")),
+            _ if to != raft_status.node && !reachable(to) => refuse(format!("namenode {to} is not responding")),
             _ => Ok(to),
         };
     }
-    let candidates = standing.voters.iter().flatten().copied().filter(|id| others(id) && reachable(*id));
-    match candidates.max_by_key(|id| (standing.matched.get(id).copied(), std::cmp::Reverse(*id))) {
+    let candidates = raft_status.voters.iter().flatten().copied().filter(|id| others(id) && reachable(*id));
+    match candidates.max_by_key(|id| (raft_status.matched.get(id).copied(), std::cmp::Reverse(*id))) {
         Some(best) => Ok(best),
         None => refuse("no other voting namenode is responding".into()),
     }
@@ -119,28 +121,28 @@ impl Consensus {
     /// `NotLeader`; `InvalidArgument` if there is no suitable successor; `Unavailable` if the transfer fails, in which
     /// case this node remains the leader.
     pub async fn hand_over(&self, to: Option<u64>) -> Result<u64, WireError> {
-        let standing = self.standing();
-        if !standing.leads() {
+        let raft_status = self.raft_status();
+        if !raft_status.leads() {
             let error = WireError::new(ErrorKind::NotLeader, "this namenode is not the leader");
-            return Err(WireError { leader: standing.leader, ..error });
+            return Err(WireError { leader: raft_status.leader, ..error });
         }
         if let Some(to) = to.filter(|to| self.presences.is_paused(*to)) {
             return Err(WireError::new(ErrorKind::NoSpace, format!("the disk of namenode {to} is nearly full")));
         }
-        let to = successor(&standing, to, |id| self.reachable(id) && !self.presences.is_paused(id))?;
-        if to == standing.node {
+        let to = successor(&raft_status, to, |id| self.reachable(id) && !self.presences.is_paused(id))?;
+        if to == raft_status.node {
             return Ok(to);
         }
         let failed = |text: &str| {
             info!(to, reason = text, "leadership transfer failed");
             Err(WireError::new(ErrorKind::Unavailable, text))
         };
-        info!(to, term = standing.term, "transferring leadership");
+        info!(to, term = raft_status.term, "transferring leadership");
         let started = Instant::now();
         let paused = self.batcher.pause();
-        let has_all = |standing: &Standing| {
-            let matched = standing.matched.get(&to).copied().unwrap_or(0);
-            standing.applied_index == standing.last_log_index && matched == standing.last_log_index
+        let has_all = |raft_status: &RaftStatus| {
+            let matched = raft_status.matched.get(&to).copied().unwrap_or(0);
+            raft_status.applied_index == raft_status.last_log_index && matched == raft_status.last_log_index
         };
         if !self.comes_true(CATCH_UP, has_all).await {
             return failed("the successor did not catch up in time");
@@ -160,11 +162,13 @@ impl Consensus {
         }
         let deadline = Instant::now() + ELECTION;
         while Instant::now() < deadline {
-            let asked = self.call(to, &RaftRequest::Stand { term: standing.term }, STAND).await;
-            if let Err(error) = asked.as_ref().map(|reply| matches!(reply, RaftReply::Standing)) {
+            let asked =
+                self.call(to, &RaftRequest::StartElection { term: raft_status.term }, START_ELECTION_DEADLINE).await;
+            if let Err(error) = asked.as_ref().map(|reply| matches!(reply, RaftReply::RaftStatus)) {
                 debug!(to, %error, "the successor did not start an election");
             }
-            if self.comes_true(STAND, |now| now.leader.is_some_and(|leader| leader != now.node)).await {
+            if self.comes_true(START_ELECTION_DEADLINE, |now| now.leader.is_some_and(|leader| leader != now.node)).await
+            {
                 drop((closed, paused, silence));
                 let leader = self.leader().unwrap_or(to);
                 info!(leader, ms = started.elapsed().as_millis() as u64, "leadership transferred");
@@ -175,9 +179,9 @@ impl Consensus {
     }
 
     /// Waits until the Raft status satisfies `condition`, and returns whether it did before the deadline.
-    pub(super) async fn comes_true(&self, deadline: Duration, condition: impl Fn(&Standing) -> bool) -> bool {
+    pub(super) async fn comes_true(&self, deadline: Duration, condition: impl Fn(&RaftStatus) -> bool) -> bool {
         let came = tokio::time::timeout(deadline, async {
-            while !condition(&self.standing()) {
+            while !condition(&self.raft_status()) {
                 tokio::time::sleep(TICK).await;
             }
         });
@@ -191,32 +195,32 @@ mod tests {
     use crate::raft::types::Member;
     use std::collections::{BTreeMap, BTreeSet};
 
-    fn standing() -> Standing {
-        Standing {
+    fn raft_status() -> RaftStatus {
+        RaftStatus {
             node: 1,
             leader: Some(1),
             members: (1..=4).map(|id| (id, Member::default())).collect(),
             voters: vec![BTreeSet::from([1, 2, 3])],
             matched: BTreeMap::from([(2, 9), (3, 12), (4, 12)]),
-            ..Standing::default()
+            ..RaftStatus::default()
         }
     }
 
     #[test]
     fn the_voter_with_most_of_the_log_is_next() {
-        assert_eq!(successor(&standing(), None, |_| true), Ok(3));
-        assert_eq!(successor(&standing(), None, |id| id != 3), Ok(2));
-        assert!(successor(&standing(), None, |_| false).is_err());
-        assert_eq!(successor(&standing(), Some(2), |_| true), Ok(2));
+        assert_eq!(successor(&raft_status(), None, |_| true), Ok(3));
+        assert_eq!(successor(&raft_status(), None, |id| id != 3), Ok(2));
+        assert!(successor(&raft_status(), None, |_| false).is_err());
+        assert_eq!(successor(&raft_status(), Some(2), |_| true), Ok(2));
     }
 
     #[test]
     fn a_learner_a_stranger_and_a_dead_node_do_not_lead() {
         for (to, alive) in [(4, true), (9, true), (2, false)] {
-            assert!(successor(&standing(), Some(to), |_| alive).is_err(), "{to}");
+            assert!(successor(&raft_status(), Some(to), |_| alive).is_err(), "{to}");
         }
         // In a joint configuration, the successor must be a voter in both sets.
-        let joint = Standing { voters: vec![BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 3, 4])], ..standing() };
+        let joint = RaftStatus { voters: vec![BTreeSet::from([1, 2, 3]), BTreeSet::from([1, 3, 4])], ..raft_status() };
         assert_eq!(successor(&joint, None, |_| true), Ok(3));
         assert!(successor(&joint, Some(2), |_| true).is_err());
     }

@@ -66,7 +66,7 @@ impl Link {
         let mut outage = Outage::default();
         loop {
             if let Some(target) = self.target(tries).filter(|_| self.needs_dialling()) {
-                self.note_key_refusal().await;
+                self.record_key_refusal().await;
                 let dial = tokio::time::timeout(DIAL_DEADLINE, endpoint.connect(&target));
                 let dialled = tokio::select! {
                     () = shutdown.cancelled() => return,
@@ -102,7 +102,7 @@ impl Link {
     }
 
     /// A peer refuses a key after the handshake, so only the closed connection has the reason.
-    async fn note_key_refusal(&self) {
+    async fn record_key_refusal(&self) {
         let closed = self.connection.lock().take_if(|connection| connection.is_closed());
         if let Some(connection) = closed
             && connection.open().await.is_err_and(|error| node_keys::is_refusal(&error))

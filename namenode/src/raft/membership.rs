@@ -70,18 +70,18 @@ impl Consensus {
     /// Adds `node` as a learner, and returns when it has nearly the whole log. `progress` receives the number of
     /// entries that it lacks.
     pub async fn teach(&self, node: u64, member: Member, progress: impl Fn(u64)) -> Result<(), WireError> {
-        if !self.standing().members.contains_key(&node) {
+        if !self.raft_status().members.contains_key(&node) {
             self.change(ChangeMembers::AddNodes([(node, member)].into())).await?;
             info!(node, "added a non-voting namenode");
         }
         let mut best = (0, Instant::now());
         loop {
-            let standing = self.standing();
-            if !standing.leads() {
-                return Err(ProposeError::NotLeader { leader: standing.leader }.into());
+            let raft_status = self.raft_status();
+            if !raft_status.leads() {
+                return Err(ProposeError::NotLeader { leader: raft_status.leader }.into());
             }
-            let matched = standing.matched.get(&node).copied().unwrap_or(0);
-            let lacks = standing.last_log_index.saturating_sub(matched);
+            let matched = raft_status.matched.get(&node).copied().unwrap_or(0);
+            let lacks = raft_status.last_log_index.saturating_sub(matched);
             progress(lacks);
             if matched > 0 && lacks <= LAG_MAX {
                 return Ok(());
@@ -120,7 +120,7 @@ impl Consensus {
 
     /// Closes the links to nodes that are not members.
     pub fn forget_strangers(&self) {
-        self.links.forget_all_but(&self.standing().members.keys().copied().collect());
+        self.links.forget_all_but(&self.raft_status().members.keys().copied().collect());
     }
 
     /// A member's recent presence.

@@ -21,7 +21,7 @@ use super::handover::Gate;
 use super::lease::Lease;
 use super::links::{Attempt, Link, Links};
 use super::log_store::Disk;
-use super::node::Standing;
+use super::node::RaftStatus;
 use super::presence::{Opinion, Presence, Presences};
 use super::snapshot_transfer::{self, Digests, SnapshotOffer};
 use super::types::{
@@ -31,7 +31,7 @@ use super::types::{
 
 /// How often appends with entries carry a new commit index. A follower applies all newly committed entries in one write
 /// to the store, which takes hardly longer for several entries than for one.
-const COMMIT_TOLD: Duration = Duration::from_millis(20);
+const COMMIT_REPORTED: Duration = Duration::from_millis(20);
 
 /// A leader stops replicating if one write to its disk takes this long, because no proposal can complete. A sync on a
 /// busy disk takes a second or two.
@@ -55,7 +55,7 @@ pub enum RaftRequest {
     /// The sender's presence, and its opinion of the receiver. The reply has the same form.
     Presence(Box<(Presence, Opinion)>),
     /// The leader of this term asks the receiver to start an election.
-    Stand {
+    StartElection {
         term: u64,
     },
     /// The sender, whose log ends at `last`, asks whether it should start an election.
@@ -98,7 +98,7 @@ pub enum RaftReply {
     Vote(VoteResponse),
     Snapshot(SnapshotResponse),
     Presence(Box<(Presence, Opinion)>),
-    Standing,
+    RaftStatus,
     PreVote { agreed: bool },
     Version(String),
     Space { is_short: bool },
@@ -193,7 +193,7 @@ impl Accepted {
 
 /// The commit index to send. An older value is never wrong, and followers soon get a newer one. Requests without
 /// entries, and those with membership changes, always carry the latest value.
-fn commit_to_tell(
+fn commit_to_report(
     told: &mut Option<(Moment, Option<LogId>)>,
     request: &AppendRequest,
     certain: Option<LogId>,
@@ -202,7 +202,7 @@ fn commit_to_tell(
     let plain = |entry: &Entry| matches!(entry.payload, EntryPayload::Normal(_));
     let may_wait = !request.entries.is_empty() && request.entries.iter().all(plain);
     match *told {
-        Some((at, before)) if may_wait && now.since(at) < COMMIT_TOLD => before,
+        Some((at, before)) if may_wait && now.since(at) < COMMIT_REPORTED => before,
         _ => {
             *told = Some((now, certain));
             certain
@@ -258,7 +258,7 @@ impl Peer {
             return Ok(AppendResponse::Success);
         }
         let certain = self.network.disk.now().certain(rpc.leader_commit);
-        rpc.leader_commit = commit_to_tell(&mut self.told, &rpc, certain, sent);
+        rpc.leader_commit = commit_to_report(&mut self.told, &rpc, certain, sent);
         let last = rpc.entries.last().map_or(rpc.prev_log_id, |entry| Some(entry.log_id));
         // The result of the previous request is out of date, however this one ends.
         self.accepted = None;
@@ -369,7 +369,7 @@ pub struct RaftServer {
     disk: Disk,
     presences: Presences,
     claims: Arc<Claims>,
-    standing: watch::Receiver<Standing>,
+    raft_status: watch::Receiver<RaftStatus>,
     /// No vote is granted before this time, because a restart has erased this node's last promise to a leader.
     silent_until: Instant,
     /// Only one snapshot is received at a time. The sender of an earlier one may have gone, but its bytes are still on
@@ -384,7 +384,7 @@ impl RaftServer {
         lease: Lease,
         disk: Disk,
         (presences, claims): (Presences, Arc<Claims>),
-        standing: watch::Receiver<Standing>,
+        raft_status: watch::Receiver<RaftStatus>,
         silent_until: Instant,
     ) -> RaftServer {
         RaftServer {
@@ -394,7 +394,7 @@ impl RaftServer {
             disk,
             presences,
             claims,
-            standing,
+            raft_status,
             silent_until,
             receiving: tokio::sync::Mutex::new(()),
         }
@@ -429,25 +429,26 @@ impl RaftServer {
             }
             RaftRequest::Version => Ok(RaftReply::Version(dfs_proto::version::PROGRAM.to_owned())),
             RaftRequest::Space => Ok(RaftReply::Space { is_short: self.presences.is_short_of_space() }),
-            RaftRequest::Stand { term } => {
+            RaftRequest::StartElection { term } => {
                 let followed = {
-                    let standing = self.standing.borrow();
-                    standing.term == term && standing.leader == Some(peer)
+                    let raft_status = self.raft_status.borrow();
+                    raft_status.term == term && raft_status.leader == Some(peer)
                 };
                 if !followed || Instant::now() < self.silent_until {
                     return Err(failed("this namenode has just started, or the sender is not its leader".into()));
                 }
                 info!(term, from = peer, "the leader asked this namenode to take over");
-                match self.ear.stand(async { self.raft.trigger().elect().await }).await {
-                    Some(triggered) => triggered.map(|()| RaftReply::Standing).map_err(|e| failed(e.to_string())),
+                match self.ear.start_election(async { self.raft.trigger().elect().await }).await {
+                    Some(triggered) => triggered.map(|()| RaftReply::RaftStatus).map_err(|e| failed(e.to_string())),
                     None => Err(failed("the leader's lease has not expired yet".into())),
                 }
             }
             RaftRequest::PreVote { last } => {
                 let has_lease = {
-                    let standing = self.standing.borrow();
-                    let lease = self.lease.remaining(standing.node, standing.term, &standing.voters, Moment::now());
-                    standing.leads() && !lease.is_zero()
+                    let raft_status = self.raft_status.borrow();
+                    let lease =
+                        self.lease.remaining(raft_status.node, raft_status.term, &raft_status.voters, Moment::now());
+                    raft_status.leads() && !lease.is_zero()
                 };
                 let has_leader = has_lease || self.ear.follows_a_leader(Instant::now());
                 Ok(RaftReply::PreVote { agreed: !has_leader && last >= self.disk.now().last })
@@ -558,7 +559,7 @@ mod tests {
         let command = || request(Some(EntryPayload::Normal(Batch::new(&[]))));
         let (start, mut told) = (Moment::now(), None);
         let mut tell = |request, index, ms| {
-            commit_to_tell(&mut told, &request, id(index), start + Duration::from_millis(ms)).unwrap().index
+            commit_to_report(&mut told, &request, id(index), start + Duration::from_millis(ms)).unwrap().index
         };
         assert_eq!(tell(command(), 1, 0), 1);
         assert_eq!(tell(command(), 2, 19), 1, "told lately");

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use dfs_meta::{Body, Event, Outcome};
+use dfs_meta::{Command, Event, Outcome};
 use dfs_proto::{ErrorKind, Timestamp, WireError};
 use dfs_rpc::Moment;
 use openraft::error::{CheckIsLeaderError, ClientWriteError, Fatal, RaftError};
@@ -31,7 +31,7 @@ use super::snapshot::Snapshots;
 use super::state_machine::StateMachine;
 use super::types::{Member, Metrics, Raft};
 use crate::fail_stop::FailStop;
-use crate::leader::{Exports, Watches};
+use crate::leader::{CacheRegistry, Exports};
 use crate::store::log::LogDb;
 use crate::store::state::StateStore;
 
@@ -98,7 +98,7 @@ impl From<ProposeError> for WireError {
 
 /// This node's Raft status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Standing {
+pub struct RaftStatus {
     pub node: u64,
     pub term: u64,
     pub leader: Option<u64>,
@@ -113,23 +113,25 @@ pub struct Standing {
     pub matched: BTreeMap<u64, u64>,
 }
 
-impl Standing {
+impl RaftStatus {
     pub fn leads(&self) -> bool {
         self.leader == Some(self.node)
     }
 
     /// Whether the two differ only in their log positions.
-    fn same_but_for_the_log(&self, other: &Standing) -> bool {
-        let part = |standing: &Standing| (standing.node, standing.term, standing.leader, standing.snapshot_index);
+    fn same_but_for_the_log(&self, other: &RaftStatus) -> bool {
+        let part = |raft_status: &RaftStatus| {
+            (raft_status.node, raft_status.term, raft_status.leader, raft_status.snapshot_index)
+        };
         part(self) == part(other) && self.members == other.members && self.voters == other.voters
     }
 
     /// A node that has not been recognised neither leads nor follows, whatever it did before it started. It also names
     /// no leader until it has heard from one, because the leader in its log may be gone for good.
-    fn of(metrics: &Metrics, recognised: bool, heard: bool) -> Standing {
+    fn of(metrics: &Metrics, recognised: bool, heard: bool) -> RaftStatus {
         let matched = metrics.replication.iter().flatten();
         let leading = metrics.state == ServerState::Leader;
-        Standing {
+        RaftStatus {
             node: metrics.id,
             term: metrics.current_term,
             // A node that has just lost the leadership may still name itself.
@@ -162,7 +164,7 @@ pub struct Consensus {
     pub(super) claims: Arc<Claims>,
     /// How long a follower refuses to vote for another node after it has accepted an append.
     pub(super) promise: Duration,
-    standing: watch::Receiver<Standing>,
+    raft_status: watch::Receiver<RaftStatus>,
     ear: Ear,
 }
 
@@ -178,7 +180,7 @@ impl Consensus {
         state: Arc<StateStore>,
         links: Links,
         events: mpsc::Sender<Event>,
-        watches: Arc<Watches>,
+        cache_registry: Arc<CacheRegistry>,
         fail: FailStop,
     ) -> anyhow::Result<(Consensus, RaftServer)> {
         let config = config(&options)?;
@@ -187,7 +189,8 @@ impl Consensus {
         let clock = Clock::default();
         let snapshots = Snapshots::open(data_dir)?;
         let disk = log.disk();
-        let machine = StateMachine::new(state.clone(), &log, snapshots, clock.clone(), events, watches, fail.clone())?;
+        let machine =
+            StateMachine::new(state.clone(), &log, snapshots, clock.clone(), events, cache_registry, fail.clone())?;
         let machine = machine.charging(options.command_cost);
         let exports = machine.exports();
         let log = log.kept_for(machine.applied());
@@ -220,10 +223,10 @@ impl Consensus {
         };
         let mut retention = Retention::new(options.snapshot_log_entries, options.log_keep_entries, data_dir.to_owned());
         let (written, peers) = (disk.clone(), presences.clone());
-        let is_due = move |standing: &Standing| {
-            retention.is_snapshot_due(standing, written.appended(), |node| peers.said(node).is_some())
+        let is_due = move |raft_status: &RaftStatus| {
+            retention.is_snapshot_due(raft_status, written.appended(), |node| peers.said(node).is_some())
         };
-        let (standing, applied_term) = follow(raft.metrics(), &presences, &ear, is_due, take_snapshot, fail);
+        let (raft_status, applied_term) = follow(raft.metrics(), &presences, &ear, is_due, take_snapshot, fail);
         tokio::spawn(take_part(
             raft.clone(),
             presences.clone(),
@@ -231,9 +234,9 @@ impl Consensus {
             ear.clone(),
             disk.clone(),
             links.clone(),
-            standing.clone(),
+            raft_status.clone(),
         ));
-        tokio::spawn(follow_members(links.clone(), standing.clone()));
+        tokio::spawn(follow_members(links.clone(), raft_status.clone()));
         tokio::spawn(presences.clone().run(links.clone(), claims.clone()));
         let batcher = Batcher::start(raft.clone(), clock.clone(), applied_term);
         let (unrecognised, pause) = (presences.clone(), batcher.pause());
@@ -252,11 +255,11 @@ impl Consensus {
             presences: presences.clone(),
             claims: claims.clone(),
             promise: timeouts.max,
-            standing: standing.clone(),
+            raft_status: raft_status.clone(),
             raft: raft.clone(),
             ear: ear.clone(),
         };
-        Ok((consensus, RaftServer::new(raft, ear, lease, disk, (presences, claims), standing, silent_until)))
+        Ok((consensus, RaftServer::new(raft, ear, lease, disk, (presences, claims), raft_status, silent_until)))
     }
 
     /// Stamps a command with the time, replicates and applies it, and returns its outcome. `kept` is dropped when the
@@ -265,8 +268,8 @@ impl Consensus {
     ///
     /// # Errors
     /// After `NotLeader` or `Timeout`, the command may or may not have taken effect. Repeat it if it is idempotent.
-    pub async fn propose(&self, body: Body, kept: Option<Kept>) -> Result<Outcome, ProposeError> {
-        let proposal = self.batcher.propose(body, kept);
+    pub async fn propose(&self, command: Command, kept: Option<Kept>) -> Result<Outcome, ProposeError> {
+        let proposal = self.batcher.propose(command, kept);
         tokio::time::timeout(PROPOSE_DEADLINE, proposal).await.unwrap_or(Err(ProposeError::Timeout))
     }
 
@@ -278,13 +281,13 @@ impl Consensus {
     /// For how long from `now` this node is certain to lead in `term`. If it has applied everything committed before
     /// that term, its state then includes every acknowledged change, and a read needs no round trip.
     pub fn lease(&self, term: u64, now: Moment) -> Duration {
-        let standing = self.standing.borrow();
-        self.lease.remaining(standing.node, term, &standing.voters, now)
+        let raft_status = self.raft_status.borrow();
+        self.lease.remaining(raft_status.node, term, &raft_status.voters, now)
     }
 
     /// The leader, as far as this node knows.
     pub fn leader(&self) -> Option<u64> {
-        self.standing.borrow().leader
+        self.raft_status.borrow().leader
     }
 
     /// Whether the namenode that `leader` names has fallen silent.
@@ -296,13 +299,13 @@ impl Consensus {
         self.batcher.queued()
     }
 
-    pub fn standing(&self) -> Standing {
-        self.standing.borrow().clone()
+    pub fn raft_status(&self) -> RaftStatus {
+        self.raft_status.borrow().clone()
     }
 
     /// Subscribes to the Raft status. A change of only the log positions sends no notification, so poll for that.
-    pub fn watch(&self) -> watch::Receiver<Standing> {
-        self.standing.clone()
+    pub fn watch(&self) -> watch::Receiver<RaftStatus> {
+        self.raft_status.clone()
     }
 
     /// The leader's clock.
@@ -341,21 +344,21 @@ impl Consensus {
 
     /// Waits until this node leads; returns whether it does by the deadline.
     pub async fn wait_to_lead(&self, deadline: Duration) -> bool {
-        let mut standing = self.standing.clone();
-        let elected = tokio::time::timeout(deadline, standing.wait_for(Standing::leads)).await;
+        let mut raft_status = self.raft_status.clone();
+        let elected = tokio::time::timeout(deadline, raft_status.wait_for(RaftStatus::leads)).await;
         matches!(elected, Ok(Ok(_)))
     }
 
     /// Takes a snapshot of the applied state, and purges the log up to it.
     pub async fn snapshot(&self) -> Result<(), ProposeError> {
         let failed = |error: Fatal<u64>| ProposeError::Unavailable(error.to_string());
-        let applied = self.standing().applied_index;
-        let mut standing = self.standing.clone();
+        let applied = self.raft_status().applied_index;
+        let mut raft_status = self.raft_status.clone();
         let taken = async {
             loop {
                 // Raft ignores the trigger while it builds another snapshot, which may be of an earlier state.
                 self.raft.trigger().snapshot().await.map_err(failed)?;
-                let done = standing.wait_for(|standing| standing.snapshot_index >= applied);
+                let done = raft_status.wait_for(|raft_status| raft_status.snapshot_index >= applied);
                 match tokio::time::timeout(SNAPSHOT_RETRY, done).await {
                     Ok(Ok(_)) => return Ok(()),
                     Ok(Err(_)) => return Err(ProposeError::Unavailable("this namenode is stopping".into())),
@@ -389,18 +392,18 @@ async fn take_part(
     ear: Ear,
     disk: Disk,
     links: Links,
-    standing: watch::Receiver<Standing>,
+    raft_status: watch::Receiver<RaftStatus>,
 ) {
     presences.recognised().await;
     tokio::time::sleep_until(silent_until).await;
-    elections::run(raft, ear, disk, links, standing).await;
+    elections::run(raft, ear, disk, links, raft_status).await;
 }
 
 /// Keeps the links pointed at the members' current addresses.
-async fn follow_members(links: Links, mut standing: watch::Receiver<Standing>) {
+async fn follow_members(links: Links, mut raft_status: watch::Receiver<RaftStatus>) {
     let mut known = BTreeMap::new();
     loop {
-        let members = standing.borrow_and_update().members.clone();
+        let members = raft_status.borrow_and_update().members.clone();
         if members != known {
             for (node, member) in &members {
                 links.reach(*node, member.raft_addr);
@@ -408,7 +411,7 @@ async fn follow_members(links: Links, mut standing: watch::Receiver<Standing>) {
             links.forget_all_but(&members.keys().copied().collect());
             known = members;
         }
-        if standing.changed().await.is_err() {
+        if raft_status.changed().await.is_err() {
             return;
         }
     }
@@ -441,16 +444,16 @@ fn follow<S, F>(
     mut metrics: watch::Receiver<Metrics>,
     presences: &Presences,
     ear: &Ear,
-    mut is_snapshot_due: impl FnMut(&Standing) -> bool + Send + 'static,
+    mut is_snapshot_due: impl FnMut(&RaftStatus) -> bool + Send + 'static,
     take_snapshot: S,
     fail: FailStop,
-) -> (watch::Receiver<Standing>, watch::Receiver<u64>)
+) -> (watch::Receiver<RaftStatus>, watch::Receiver<u64>)
 where
     S: Fn() -> F + Send + Sync + 'static,
     F: Future<Output = Result<(), Fatal<u64>>> + Send,
 {
     let (ear, presences) = (ear.clone(), presences.clone());
-    let (sender, receiver) = watch::channel(Standing::of(&metrics.borrow().clone(), false, false));
+    let (sender, receiver) = watch::channel(RaftStatus::of(&metrics.borrow().clone(), false, false));
     let (applied, applied_term) = watch::channel(0);
     tokio::spawn(async move {
         // Its sender lives in `ear`, so it does not close before Raft's metrics do.
@@ -460,16 +463,16 @@ where
             let current = metrics.borrow_and_update().clone();
             let recognised = presences.is_recognised();
             let heard = *any_leader.borrow_and_update();
-            let standing = Standing::of(&current, recognised, heard);
+            let raft_status = RaftStatus::of(&current, recognised, heard);
             if let Err(error) = &current.running_state {
                 if !matches!(error, Fatal::Stopped) {
                     fail.fail(format!("Raft stopped: {error}"));
                 }
-                sender.send_replace(Standing { leader: None, ..standing });
+                sender.send_replace(RaftStatus { leader: None, ..raft_status });
                 return;
             }
-            if is_snapshot_due(&standing) {
-                info!(applied = standing.applied_index, "taking a Raft snapshot");
+            if is_snapshot_due(&raft_status) {
+                info!(applied = raft_status.applied_index, "taking a Raft snapshot");
                 if let Err(error) = take_snapshot().await {
                     warn!(%error, "failed to start a Raft snapshot");
                 }
@@ -479,8 +482,8 @@ where
             // The metrics change several times for each entry, but subscribers care only about the leader and the
             // members.
             sender.send_if_modified(|old| {
-                let changed = !old.same_but_for_the_log(&standing);
-                *old = standing;
+                let changed = !old.same_but_for_the_log(&raft_status);
+                *old = raft_status;
                 changed
             });
             let changed = tokio::select! {
@@ -491,7 +494,7 @@ where
             if changed.is_err() {
                 // After any other kind of end, its last metrics would give the reason.
                 fail.fail("the Raft task panicked");
-                sender.send_modify(|standing| standing.leader = None);
+                sender.send_modify(|raft_status| raft_status.leader = None);
                 return;
             }
         }
@@ -533,12 +536,12 @@ mod tests {
         let presences = Presences::new(own, log, state, metrics.clone(), fail.clone()).unwrap();
         let second = Duration::from_secs(1);
         let ear = Ear::new(Timeouts { heartbeat: second, min: second, max: 2 * second }, Instant::now());
-        let (standing, _) = follow(metrics, &presences, &ear, |_| false, || async { Ok(()) }, fail.clone());
+        let (raft_status, _) = follow(metrics, &presences, &ear, |_| false, || async { Ok(()) }, fail.clone());
         // A panic only drops the sender, while an orderly stop first publishes its reason.
         drop(raft);
         let reason = tokio::time::timeout(PROPOSE_DEADLINE, fail.failed()).await.unwrap();
         assert!(reason.contains("panicked"), "{reason}");
-        assert_eq!(standing.borrow().leader, None);
+        assert_eq!(raft_status.borrow().leader, None);
     }
 
     #[test]
@@ -546,13 +549,13 @@ mod tests {
         let mut metrics = Metrics::new_initial(1);
         metrics.state = ServerState::Follower;
         metrics.current_leader = Some(2);
-        assert_eq!(Standing::of(&metrics, true, false).leader, None);
-        assert_eq!(Standing::of(&metrics, true, true).leader, Some(2));
-        assert_eq!(Standing::of(&metrics, false, true).leader, None);
+        assert_eq!(RaftStatus::of(&metrics, true, false).leader, None);
+        assert_eq!(RaftStatus::of(&metrics, true, true).leader, Some(2));
+        assert_eq!(RaftStatus::of(&metrics, false, true).leader, None);
         // A leader does not need to hear from a leader. A node that led before its restart does not lead.
         metrics.current_leader = Some(1);
-        assert_eq!(Standing::of(&metrics, true, true).leader, None);
+        assert_eq!(RaftStatus::of(&metrics, true, true).leader, None);
         metrics.state = ServerState::Leader;
-        assert_eq!(Standing::of(&metrics, true, false).leader, Some(1));
+        assert_eq!(RaftStatus::of(&metrics, true, false).leader, Some(1));
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::links::Links;
 use super::network::{self, RaftReply, RaftRequest};
-use super::node::Standing;
+use super::node::RaftStatus;
 use super::types::LogId;
 
 /// How long the remaining voters may take to outvote an objection.
@@ -21,16 +21,17 @@ const AFTER_OBJECTION: Duration = Duration::from_millis(50);
 
 /// Whether this node, whose log ends at `last`, should start an election: a majority agrees. A node that is cut off
 /// therefore keeps its term.
-pub async fn allows_election(links: &Links, standing: &Standing, last: Option<LogId>, within: Duration) -> bool {
+pub async fn allows_election(links: &Links, raft_status: &RaftStatus, last: Option<LogId>, within: Duration) -> bool {
     let request = &RaftRequest::PreVote { last };
-    let others: BTreeSet<u64> = standing.voters.iter().flatten().copied().filter(|id| *id != standing.node).collect();
+    let others: BTreeSet<u64> =
+        raft_status.voters.iter().flatten().copied().filter(|id| *id != raft_status.node).collect();
     let mut answers = FuturesUnordered::new();
     for id in others {
         answers.push(async move { (id, network::call(links, id, request, within).await) });
     }
-    let mut agreed = BTreeSet::from([standing.node]);
+    let mut agreed = BTreeSet::from([raft_status.node]);
     let mut deadline = Instant::now() + within;
-    while !standing.voters.iter().all(|set| set.intersection(&agreed).count() * 2 > set.len()) {
+    while !raft_status.voters.iter().all(|set| set.intersection(&agreed).count() * 2 > set.len()) {
         match tokio::time::timeout_at(deadline, answers.next()).await {
             Ok(Some((id, Ok(RaftReply::PreVote { agreed: true })))) => _ = agreed.insert(id),
             Ok(Some((_, Ok(RaftReply::PreVote { agreed: false })))) => {

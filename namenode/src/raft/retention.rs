@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use tracing::{info, warn};
 
-use super::node::Standing;
+use super::node::RaftStatus;
 
 /// The log grows by at most this much while a snapshot is postponed.
 const POSTPONED_BYTES_MAX: u64 = 16 << 30;
@@ -31,15 +31,21 @@ impl Retention {
     }
 
     /// Whether to take a snapshot now. `appended` counts the bytes of all entries appended since the start.
-    pub fn is_snapshot_due(&mut self, standing: &Standing, appended: u64, is_running: impl Fn(u64) -> bool) -> bool {
-        let applied = standing.applied_index;
-        if applied.saturating_sub(standing.snapshot_index.max(self.triggered)) < self.snapshot_log_entries {
+    pub fn is_snapshot_due(
+        &mut self,
+        raft_status: &RaftStatus,
+        appended: u64,
+        is_running: impl Fn(u64) -> bool,
+    ) -> bool {
+        let applied = raft_status.applied_index;
+        if applied.saturating_sub(raft_status.snapshot_index.max(self.triggered)) < self.snapshot_log_entries {
             self.limit = None;
             return false;
         }
         let purge_to = applied.saturating_sub(self.log_keep_entries);
-        let needs_log = |id: &u64| standing.matched.get(id).copied().unwrap_or(0) < purge_to && is_running(*id);
-        let mut others = standing.members.keys().copied().filter(|id| standing.leads() && *id != standing.node);
+        let needs_log = |id: &u64| raft_status.matched.get(id).copied().unwrap_or(0) < purge_to && is_running(*id);
+        let mut others =
+            raft_status.members.keys().copied().filter(|id| raft_status.leads() && *id != raft_status.node);
         if let Some(member) = others.find(needs_log) {
             let limit = *self.limit.get_or_insert_with(|| {
                 info!(member, "delaying the next Raft snapshot for a namenode that is catching up");
@@ -61,14 +67,14 @@ mod tests {
     use super::*;
     use crate::raft::types::Member;
 
-    fn leader(applied_index: u64, third: Option<u64>) -> Standing {
-        Standing {
+    fn leader(applied_index: u64, third: Option<u64>) -> RaftStatus {
+        RaftStatus {
             node: 1,
             leader: Some(1),
             applied_index,
             members: (1..=3).map(|id| (id, Member::default())).collect(),
             matched: [(2, applied_index)].into_iter().chain(third.map(|index| (3, index))).collect(),
-            ..Standing::default()
+            ..RaftStatus::default()
         }
     }
 
@@ -90,7 +96,7 @@ mod tests {
     #[test]
     fn a_stopped_member_holds_no_log_and_a_follower_keeps_none() {
         assert!(retention().is_snapshot_due(&leader(1000, None), 0, |id| id != 3));
-        assert!(retention().is_snapshot_due(&Standing { leader: Some(2), ..leader(1000, None) }, 0, |_| true));
+        assert!(retention().is_snapshot_due(&RaftStatus { leader: Some(2), ..leader(1000, None) }, 0, |_| true));
     }
 
     #[test]

@@ -40,7 +40,7 @@ impl Consensus {
     /// Asks every member about its disk.
     pub async fn space(&self) -> Space {
         let me = self.presences.own().node;
-        let peers = self.standing().members.into_keys().filter(|node| *node != me && self.reachable(*node));
+        let peers = self.raft_status().members.into_keys().filter(|node| *node != me && self.reachable(*node));
         let asked = peers.map(|node| async move {
             match self.call(node, &RaftRequest::Space, ANSWER_DEADLINE).await {
                 Ok(RaftReply::Space { is_short }) => Some((node, is_short)),

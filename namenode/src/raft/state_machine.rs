@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dfs_meta::machine::backup::BackupCommand;
 use dfs_meta::machine::rules;
-use dfs_meta::{Body, Command, Event, Fault};
+use dfs_meta::{Command, Event, Fault, StampedCommand};
 use dfs_proto::codec;
 use dfs_rpc::Moment;
 use openraft::storage::RaftStateMachine;
@@ -20,7 +20,7 @@ use super::types::{
 };
 use crate::cores::Restricted;
 use crate::fail_stop::FailStop;
-use crate::leader::{Changed, Exports, Watches};
+use crate::leader::{CacheRegistry, Changed, Exports};
 use crate::store::StoreError;
 use crate::store::state::StateStore;
 
@@ -29,7 +29,7 @@ use crate::store::state::StateStore;
 const COMMANDS_MAX: usize = 4096;
 
 /// The pause between checks for enough free space for a snapshot.
-const NO_ROOM_PAUSE: Duration = Duration::from_secs(5);
+const NO_SPACE_PAUSE: Duration = Duration::from_secs(5);
 
 /// Up to this many bytes of commands are applied on the runtime's own thread, because a switch to a blocking thread
 /// would take longer than the work.
@@ -48,7 +48,7 @@ struct Inner {
     clock: Clock,
     /// Hints for the leader's workers. They are dropped when the channel is full, because the workers also poll.
     events: mpsc::Sender<Event>,
-    watches: Arc<Watches>,
+    cache_registry: Arc<CacheRegistry>,
     fail: FailStop,
     mark: watch::Sender<AppliedMark>,
     exports: Arc<Exports>,
@@ -61,7 +61,7 @@ impl StateMachine {
         snapshots: Snapshots,
         clock: Clock,
         events: mpsc::Sender<Event>,
-        watches: Arc<Watches>,
+        cache_registry: Arc<CacheRegistry>,
         fail: FailStop,
     ) -> Result<StateMachine, StoreError> {
         let mark = decode_mark(state.mark()?)?;
@@ -77,7 +77,17 @@ impl StateMachine {
         clock.observe(mark.now);
         let (log, mark) = (log.clone(), watch::channel(mark).0);
         Ok(StateMachine(
-            Arc::new(Inner { state, log, snapshots, clock, events, watches, fail, mark, exports: Arc::default() }),
+            Arc::new(Inner {
+                state,
+                log,
+                snapshots,
+                clock,
+                events,
+                cache_registry,
+                fail,
+                mark,
+                exports: Arc::default(),
+            }),
             Duration::ZERO,
         ))
     }
@@ -141,7 +151,7 @@ impl Inner {
                         .map_err(|e| StoreError::Damaged(format!("cannot decode Raft log entry {}: {e}", log_id)))?;
                     count = commands.len();
                     has_pin = commands.iter().any(|command| pinned(command).is_some());
-                    if commands.iter().any(|command| command.body == Body::CheckState) {
+                    if commands.iter().any(|command| command.command == Command::CheckState) {
                         // The hash must cover exactly the entries before this one, however the log is divided into
                         // batches.
                         self.apply_group(std::mem::take(&mut group), &mut replies)?;
@@ -175,8 +185,8 @@ impl Inner {
         let mut applied = dfs_meta::apply(&latest, &group.commands).map_err(damaged)?;
         assert_eq!(applied.outcomes.len(), group.commands.len(), "every command must have one outcome");
         for ((command, outcome), changed) in group.commands.iter().zip(&applied.outcomes).zip(&mut applied.changed) {
-            let locked = dfs_meta::machine::effects::locked_file(&command.body).filter(|_| outcome.is_ok());
-            changed.extend(locked.map(dfs_proto::msg::watches::locks_of));
+            let locked = dfs_meta::machine::effects::locked_file(&command.command).filter(|_| outcome.is_ok());
+            changed.extend(locked.map(dfs_proto::msg::caching::locks_of));
         }
         let mut next = AppliedMark { last_applied: Some(last_applied), ..self.mark.borrow().clone() };
         if let Some(membership) = group.membership {
@@ -186,13 +196,13 @@ impl Inner {
         let bytes = codec::encode(&next).map_err(|e| StoreError::Damaged(e.to_string()))?;
         // The sessions that cache the changed inodes are recorded before any reader can see the new rows.
         let changed = group.commands.iter().zip(&applied.changed).map(|(command, inodes)| Changed {
-            request: command.body.request(),
+            request: command.command.request(),
             inodes,
-            parents: dfs_meta::machine::effects::changed_parents(&command.body),
+            parents: dfs_meta::machine::effects::changed_parents(&command.command),
         });
-        let notices = self.watches.about_to_change(changed, Moment::now());
+        let notices = self.cache_registry.about_to_change(changed, Moment::now());
         latest.write(&applied.changes, &bytes, check)?;
-        self.watches.tell(notices);
+        self.cache_registry.tell(notices);
         for (command, outcome) in group.commands.iter().zip(&applied.outcomes) {
             if let (Some(name), Ok(_)) = (pinned(command), outcome) {
                 self.exports.freeze(name, &self.state).map_err(damaged)?;
@@ -211,14 +221,14 @@ impl Inner {
     }
 }
 
-fn pinned(command: &Command) -> Option<&str> {
-    if let Body::Backup(BackupCommand::Pin { name, .. }) = &command.body { Some(name) } else { None }
+fn pinned(command: &StampedCommand) -> Option<&str> {
+    if let Command::Backup(BackupCommand::Pin { name, .. }) = &command.command { Some(name) } else { None }
 }
 
 /// Entries that are applied together.
 #[derive(Default)]
 struct Group {
-    commands: Vec<Command>,
+    commands: Vec<StampedCommand>,
     /// The number of commands in each entry, in order.
     counts: Vec<usize>,
     last_applied: Option<LogId>,
@@ -230,7 +240,9 @@ struct Group {
 impl Group {
     /// Whether this is a long run of changes to replicas, with no change of a client among them.
     fn is_repair(&self) -> bool {
-        let is_repair = |command: &Command| matches!(command.body, Body::AddReplica { .. } | Body::DropReplica { .. });
+        let is_repair = |command: &StampedCommand| {
+            matches!(command.command, Command::AddReplica { .. } | Command::DropReplica { .. })
+        };
         self.commands.len() > HERE_COMMANDS_MAX && self.commands.iter().all(is_repair)
     }
 }
@@ -327,7 +339,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
     async fn build_snapshot(&mut self) -> Result<Snapshot, StorageError> {
         let mut told = false;
         loop {
-            let attempt = |inner: &Inner| match inner.state.has_room_for_checkpoint()? {
+            let attempt = |inner: &Inner| match inner.state.has_space_for_checkpoint()? {
                 true => inner.snapshots.build(&inner.state).map(Some),
                 false => Ok(None),
             };
@@ -345,7 +357,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
                 );
                 told = true;
             }
-            tokio::time::sleep(NO_ROOM_PAUSE).await;
+            tokio::time::sleep(NO_SPACE_PAUSE).await;
         }
     }
 }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::{SocketAddr, SocketAddrV4, SocketAddrV6};
 
 use bytes::Bytes;
-use dfs_meta::{Command, Outcome};
+use dfs_meta::{Outcome, StampedCommand};
 use dfs_proto::Timestamp;
 use dfs_proto::codec::{self, CodecError};
 use serde::de::{Deserializer, Visitor};
@@ -111,7 +111,7 @@ impl Batch {
         std::iter::successors(skip(&self.0), |rest| skip(rest)).count()
     }
 
-    pub fn decode(&self) -> Result<Vec<Command>, CodecError> {
+    pub fn decode(&self) -> Result<Vec<StampedCommand>, CodecError> {
         let mut rest = &self.0[..];
         let mut commands = Vec::new();
         while let Some((len, behind)) = rest.split_first_chunk::<4>() {
@@ -182,7 +182,7 @@ pub struct AppliedMark {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use dfs_meta::Body;
+    use dfs_meta::Command;
     use dfs_proto::SessionId;
 
     #[test]
@@ -198,14 +198,14 @@ mod tests {
 
     #[test]
     fn a_batch_survives_its_bytes_and_a_cut_one_is_an_error() {
-        let command = |n| Command {
+        let stamped = |n| StampedCommand {
             now: Timestamp { secs: n, nanos: 0 },
-            body: Body::ExpireSessions { sessions: vec![SessionId(n as u64)] },
+            command: Command::ExpireSessions { sessions: vec![SessionId(n as u64)] },
         };
-        let encoded: Vec<_> = (0..3).map(|n| codec::encode(&command(n)).unwrap()).collect();
+        let encoded: Vec<_> = (0..3).map(|n| codec::encode(&stamped(n)).unwrap()).collect();
         let batch = Batch::new(&encoded);
         let again: Batch = codec::decode(&codec::encode(&batch).unwrap()).unwrap();
-        assert_eq!(again.decode().unwrap(), [command(0), command(1), command(2)]);
+        assert_eq!(again.decode().unwrap(), [stamped(0), stamped(1), stamped(2)]);
         for len in [1, 3, batch.0.len() - 1] {
             assert!(Batch(batch.0.slice(..len)).decode().is_err());
         }

@@ -60,7 +60,7 @@ async fn admit_commit(
     let entered = enter(namenode, session, &inodes, Purpose::Content, COMMIT_WAIT).await;
     // The client commits its other files first, and then tries again.
     entered.map_err(|error| match error.kind {
-        ErrorKind::Timeout => WireError::new(ErrorKind::Private, error.message),
+        ErrorKind::Timeout => WireError::new(ErrorKind::Delegated, error.message),
         _ => error,
     })
 }
@@ -141,7 +141,7 @@ impl<'a> Reading<'a> {
 
     /// Lets a mount cache the rest of a listing. It has to look these files up, which gains nothing if it gets no lease.
     fn omit_written(&self, query: &Query, answer: &mut Answer) {
-        if query.inode().is_some_and(|directory| self.namenode.watches.is_crowded_for(self.session, directory)) {
+        if query.inode().is_some_and(|directory| self.namenode.cache_registry.is_crowded_for(self.session, directory)) {
             return;
         }
         let tokens = &self.namenode.term.tokens;

@@ -8,7 +8,7 @@ use dfs_meta::machine::effects::Effects;
 use dfs_meta::state::rows;
 use dfs_proto::limits::NODE_NAME_MAX;
 use dfs_proto::msg::activity::{Activity, DatanodeReport, Load, READ_REPORT_MAX, ReadReport, VERSION_MAX};
-use dfs_proto::msg::admin::Duty;
+use dfs_proto::msg::admin::AdminState;
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, NewNode, Op, OpReply, Query, RenameMode};
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name, NodeId, SessionId, WireError, version};
 use dfs_rpc::Connection;
@@ -41,7 +41,7 @@ impl Pending {
             moved: Vec::new(),
         };
         match request {
-            MetaRequest::Query { session, query, .. } | MetaRequest::WatchedQuery { session, query, .. } => {
+            MetaRequest::Query { session, query, .. } | MetaRequest::CachingQuery { session, query, .. } => {
                 let mut pending = new(*session);
                 pending.work.loads.push((query.inode(), OPERATION));
                 pending.parent =
@@ -62,8 +62,8 @@ impl Pending {
     fn add(&mut self, op: &Op, made: Option<InodeId>) {
         let mut load = OPERATION;
         match op {
-            Op::Sequence { steps } => return steps.iter().for_each(|step| self.add(&step.op, step.inode)),
-            Op::Passed { changes, .. } => load.operations = u64::from(*changes),
+            Op::Batch { steps } => return steps.iter().for_each(|step| self.add(&step.op, step.inode)),
+            Op::Elided { changes, .. } => load.operations = u64::from(*changes),
             Op::Make { parent, node, .. } | Op::MakeMasked { parent, node, .. } => match made {
                 Some(inode) => {
                     self.work.links.push(Link { inode, parent: *parent, is_directory: *node == NewNode::Directory });
@@ -99,7 +99,7 @@ impl Pending {
         let (subject, first) = loads.first_mut()?;
         (first.requests, first.latency_us) = (1, took.as_micros() as u64);
         let attr = match reply {
-            Ok(MetaReply::Answer(answer) | MetaReply::Watched { answer: Ok(answer), .. }) => {
+            Ok(MetaReply::Answer(answer) | MetaReply::CacheableAnswer { answer: Ok(answer), .. }) => {
                 match (answer, self.parent) {
                     (Answer::Attr(attr), _) => Some(attr),
                     (Answer::Resolved { resolved, .. }, _) => {
@@ -116,8 +116,8 @@ impl Pending {
             }
             Ok(
                 MetaReply::Mutated(reply)
-                | MetaReply::MutatedWatched { reply, .. }
-                | MetaReply::MutatedTold { reply, .. },
+                | MetaReply::MutatedWithChanges { reply, .. }
+                | MetaReply::MutatedWithEntries { reply, .. },
             ) => match reply {
                 OpReply::Made { attr, .. } | OpReply::MadeDelegated { attr, .. } => Some(attr),
                 _ => None,
@@ -162,7 +162,7 @@ impl Pending {
 }
 
 fn count(namenode: &Namenode, connection: &Connection, work: Work) {
-    let (Some(term), now) = (namenode.reign.term(), Instant::now()) else { return };
+    let (Some(term), now) = (namenode.leader_term.term(), Instant::now()) else { return };
     if let Some(unresolved) = namenode.accounts.record(term, connection.peer(), connection.peer_ip(), work, now) {
         // `read` itself stops the namenode if the store fails.
         let _ = namenode.read(|view| namenode.accounts.complete(view, unresolved, now));
@@ -193,7 +193,7 @@ pub fn datanode_reported(namenode: &Namenode, node: NodeId, report: DatanodeRepo
     if report.version.len() > VERSION_MAX || report.name.len() > NODE_NAME_MAX {
         return Err(WireError::new(ErrorKind::Malformed, "the datanode's name or version is too long"));
     }
-    namenode.term.board.requests_reported(node, report.load.requests, Instant::now());
+    namenode.term.repair_state.requests_reported(node, report.load.requests, Instant::now());
     namenode.accounts.datanode_reported(node, report, Instant::now());
     Ok(())
 }
@@ -205,7 +205,7 @@ pub async fn report(namenode: &Arc<Namenode>, clients: bool, directories: bool) 
     let me = namenode.clone();
     namenode
         .read_long(move |view| {
-            let (accounts, duties, now) = (&me.accounts, rows::duties(view)?, Instant::now());
+            let (accounts, admin_states, now) = (&me.accounts, rows::admin_states(view)?, Instant::now());
             let (total, all_clients) = accounts.clients(now);
             Ok(Activity {
                 from: NodeId(me.process.config.node),
@@ -215,7 +215,8 @@ pub async fn report(namenode: &Arc<Namenode>, clients: bool, directories: bool) 
                 total,
                 clients: if clients { all_clients } else { Vec::new() },
                 directories: if directories { accounts.directories(view)? } else { Vec::new() },
-                datanodes: accounts.datanodes(|node| matches!(duties.get(&node), Some(Duty::Removed { .. })), now),
+                datanodes: accounts
+                    .datanodes(|node| matches!(admin_states.get(&node), Some(AdminState::Removed { .. })), now),
             })
         })
         .await
@@ -238,11 +239,11 @@ mod tests {
         let files = vec![FileCommit { inode, grant, extents, mtime: None, append: false }];
         let steps = vec![
             step(Some(inode), make),
-            step(None, Op::Passed { directory: parent, entries: 2, changes: 4 }),
+            step(None, Op::Elided { directory: parent, entries: 2, changes: 4 }),
             step(None, Op::Commit { chunks: Vec::new(), files }),
         ];
-        let (id, op) = (RequestId { session, number: 1 }, Op::Sequence { steps });
-        MetaRequest::Mutate { id, acked_below: 0, caller: Caller::ROOT, op, life: None, hadoop: None }
+        let (id, op) = (RequestId { session, number: 1 }, Op::Batch { steps });
+        MetaRequest::Mutate { id, acked_below: 0, caller: Caller::ROOT, op, cache_stream: None, hadoop: None }
     }
 
     fn counted(reply: Result<MetaReply, WireError>) -> Option<(Load, usize)> {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::inspect::query;
 use dfs_meta::machine::groups::GroupsCommand;
 use dfs_meta::state::rows::{self, SessionRow};
@@ -15,7 +15,7 @@ use dfs_rpc::{Connection, SendStream};
 use tokio::time::Instant;
 use tracing::info;
 
-use super::{activity, backups, diagnose, duties, group, keys, snapshots, status};
+use super::{activity, admin_states, backups, diagnose, group, keys, snapshots, status};
 use crate::namenode::Namenode;
 use crate::raft;
 use crate::store::StoreError;
@@ -54,17 +54,17 @@ pub async fn answer(
         AdminRequest::Stripes(request) => {
             super::stripes::answer(namenode, connection.peer(), caller, request).await.map(AdminReply::Stripes)
         }
-        AdminRequest::ChangeDuty { node, change, dry_run } => {
-            duties::change(namenode, caller, node, change, dry_run).await
+        AdminRequest::ChangeAdminState { node, change, dry_run } => {
+            admin_states::change(namenode, caller, node, change, dry_run).await
         }
         AdminRequest::Placement(request) => {
             super::placement::answer(namenode, request).await.map(AdminReply::Placement)
         }
-        AdminRequest::Scrub { nodes } => duties::scrub(namenode, nodes).await,
-        AdminRequest::SetBalance(wanted) => duties::set_balance(namenode, wanted).await,
+        AdminRequest::Scrub { nodes } => admin_states::scrub(namenode, nodes).await,
+        AdminRequest::SetBalance(wanted) => admin_states::set_balance(namenode, wanted).await,
         AdminRequest::SetTrash(wanted) => {
             namenode.leading()?;
-            super::delegations::propose_recalling(namenode, InodeId::ROOT, Body::SetTrash(wanted)).await?;
+            super::delegations::propose_recalling(namenode, InodeId::ROOT, Command::SetTrash(wanted)).await?;
             info!(target: "audit", keep_s = wanted.keep_s, min_age_s = wanted.min_age_s, "trash settings changed");
             Ok(AdminReply::Done)
         }
@@ -74,7 +74,7 @@ pub async fn answer(
         AdminRequest::PurgeLog => {
             let internal = |error: StoreError| WireError::new(ErrorKind::Internal, error.to_string());
             // The snapshot would wait for free space, but the caller should learn that there is none.
-            if !namenode.state.has_room_for_checkpoint().map_err(internal)? {
+            if !namenode.state.has_space_for_checkpoint().map_err(internal)? {
                 return Err(WireError::new(
                     ErrorKind::NoSpace,
                     "not enough free space on this namenode's disk for a Raft snapshot",
@@ -120,7 +120,7 @@ pub async fn answer(
 pub fn mark_damaged(namenode: &Namenode, mut info: FileInfo) -> FileInfo {
     for chunk in &mut info.chunks {
         chunk.damaged.extend(chunk.replicas.iter().map(|(node, _)| *node));
-        chunk.damaged.retain(|node| namenode.term.board.is_bad(chunk.chunk, *node));
+        chunk.damaged.retain(|node| namenode.term.repair_state.is_bad(chunk.chunk, *node));
     }
     info
 }
@@ -202,7 +202,7 @@ async fn initialize(
         }
         namenode.consensus.initialize(members).await?;
     }
-    let command = Body::Genesis {
+    let command = Command::Genesis {
         cluster,
         default_replication,
         min_copies,
@@ -244,5 +244,5 @@ fn all_are_empty(namenode: &Namenode, ids: &BTreeSet<u64>) -> Result<(), WireErr
 /// Whether the group has these members and no genesis, which means that an earlier request failed halfway.
 fn has_no_cluster(namenode: &Namenode, members: &BTreeMap<u64, raft::Member>) -> Result<bool, WireError> {
     let exists = namenode.read(rows::config)?.is_some();
-    Ok(!exists && namenode.consensus.standing().members == *members)
+    Ok(!exists && namenode.consensus.raft_status().members == *members)
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_proto::msg::node::{Order, Outcome, ReplicaReport};
 use dfs_proto::{ChunkId, Epoch, NodeId};
 use futures::StreamExt;
@@ -33,12 +33,12 @@ pub fn copy_of(outcome: &Outcome) -> Option<Replica> {
 pub async fn copies_came(namenode: &Arc<Namenode>, node: NodeId, copies: Vec<Replica>, deadline: Instant) {
     let namenode = namenode.clone();
     let copies: Vec<_> =
-        copies.into_iter().filter(|(chunk, ..)| namenode.term.board.commit_begins(*chunk, node)).collect();
+        copies.into_iter().filter(|(chunk, ..)| namenode.term.repair_state.commit_begins(*chunk, node)).collect();
     let commit = async move {
         let namenode = &namenode;
         let each = |(chunk, epoch, len)| async move {
             let counts = adopt(namenode, node, (chunk, epoch, len)).await;
-            namenode.term.board.commit_ended(chunk, node, counts);
+            namenode.term.repair_state.commit_ended(chunk, node, counts);
             namenode.repair_wanted.notify_one();
         };
         futures::stream::iter(copies).for_each_concurrent(PARALLEL, each).await;
@@ -49,9 +49,9 @@ pub async fn copies_came(namenode: &Arc<Namenode>, node: NodeId, copies: Vec<Rep
 /// Returns whether the datanode has recently verified an uncounted replica, and orders that otherwise. The digests keep
 /// differing, so a later report has the replica again.
 pub fn verify_first(namenode: &Namenode, node: NodeId, replica: &ReplicaReport) -> bool {
-    let (ReplicaReport { chunk, epoch, len, .. }, board) = (*replica, &namenode.term.board);
-    let is_verified = board.was_read_lately(chunk, node);
-    if !is_verified && board.may_ask(chunk, node, Instant::now()) {
+    let (ReplicaReport { chunk, epoch, len, .. }, repair_state) = (*replica, &namenode.term.repair_state);
+    let is_verified = repair_state.was_read_lately(chunk, node);
+    if !is_verified && repair_state.may_ask(chunk, node, Instant::now()) {
         namenode.term.orders.push(node, Order::Verify { chunk, epoch, len });
     }
     is_verified
@@ -73,10 +73,10 @@ async fn adopt(namenode: &Namenode, node: NodeId, (chunk, epoch, len): Replica) 
     let _turn = namenode.adopting.acquire().await;
     // An earlier answer about the storage class was for another copy, perhaps on another volume.
     namenode.term.placer.forget_chunk(chunk, &[node]);
-    match namenode.propose(Body::AddReplica { chunk, epoch, len, node }).await {
+    match namenode.propose(Command::AddReplica { chunk, epoch, len, node }).await {
         Ok(_) => {
             info!(%chunk, %node, len, "replica added");
-            namenode.term.board.copied(chunk, node, len);
+            namenode.term.repair_state.copied(chunk, node, len);
             true
         }
         Err(error) => {

@@ -61,7 +61,7 @@ impl Pending {
             MetaRequest::Mutate { caller, op, .. } => {
                 (pending.uid, pending.acts) = (Some(caller.uid), audit::acts(op, caller.uid));
             }
-            MetaRequest::Query { caller, query, .. } | MetaRequest::WatchedQuery { caller, query, .. } => {
+            MetaRequest::Query { caller, query, .. } | MetaRequest::CachingQuery { caller, query, .. } => {
                 pending.uid = Some(caller.uid);
                 match query {
                     Query::Lookup { name, .. } => pending.name = Some(name.clone()),
@@ -89,7 +89,7 @@ impl Pending {
 
     /// Finds the paths before the request changes them. The leader's cache usually has them.
     pub async fn prepare(&mut self, namenode: &Arc<Namenode>) -> Result<(), WireError> {
-        let Some(term) = namenode.reign.term().filter(|_| !self.acts.is_empty()) else { return Ok(()) };
+        let Some(term) = namenode.leader_term.term().filter(|_| !self.acts.is_empty()) else { return Ok(()) };
         if self.acts.iter().any(|act| act.to.is_some()) {
             namenode.read(|view| audit::find_moved(view, &mut self.acts))?;
         }
@@ -102,11 +102,11 @@ impl Pending {
     }
 
     pub fn record(mut self, namenode: &Namenode, connection: &Connection, reply: Result<&MetaReply, &WireError>) {
-        let term = namenode.reign.term().unwrap_or(0);
+        let term = namenode.leader_term.term().unwrap_or(0);
         let denied;
         let error = match reply {
-            Err(error) | Ok(MetaReply::Watched { answer: Err(error), .. }) => Some(error),
-            Ok(MetaReply::Answer(answer) | MetaReply::Watched { answer: Ok(answer), .. }) => {
+            Err(error) | Ok(MetaReply::CacheableAnswer { answer: Err(error), .. }) => Some(error),
+            Ok(MetaReply::Answer(answer) | MetaReply::CacheableAnswer { answer: Ok(answer), .. }) => {
                 self.learn(namenode, term, answer);
                 match answer {
                     Answer::Resolved { resolved, denied: true } => {
@@ -120,13 +120,13 @@ impl Pending {
             }
             Ok(
                 MetaReply::Mutated(reply)
-                | MetaReply::MutatedWatched { reply, .. }
-                | MetaReply::MutatedTold { reply, .. },
+                | MetaReply::MutatedWithChanges { reply, .. }
+                | MetaReply::MutatedWithEntries { reply, .. },
             ) => {
                 self.complete(reply);
                 None
             }
-            Ok(MetaReply::Session(grant) | MetaReply::GovernedSession(grant)) => {
+            Ok(MetaReply::Session(grant) | MetaReply::SessionWithDomains(grant)) => {
                 self.session = Some(grant.session);
                 None
             }
@@ -152,7 +152,7 @@ impl Pending {
             error: error.map(|error| shortened(&error.message)),
             ..Record::new(connection, self.kind)
         };
-        let term = namenode.reign.term().unwrap_or(0);
+        let term = namenode.leader_term.term().unwrap_or(0);
         self.push(namenode, term, base, scope.map_or(Users::Any, |scope| scope.users));
     }
 
@@ -224,10 +224,30 @@ fn describe(request: &AdminRequest) -> String {
     match request {
         AdminRequest::Keys(KeyRequest::Publish(renewal)) => format!("Renew {{ id: {} }}", renewal.id),
         AdminRequest::Keys(KeyRequest::PublishRoots(_)) => "PublishRoots".to_owned(),
+        // Readers of the audit log know this request by its former name.
+        AdminRequest::ChangeAdminState { node, change, dry_run } => {
+            format!("ChangeDuty {{ node: {node:?}, change: {change:?}, dry_run: {dry_run} }}")
+        }
         _ => shortened(&format!("{request:?}")),
     }
 }
 
 fn shortened(text: &str) -> String {
     text.chars().take(DETAIL_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use dfs_proto::NodeId;
+    use dfs_proto::msg::admin::AdminStateChange;
+
+    use super::*;
+
+    #[test]
+    fn a_change_of_the_admin_state_keeps_its_text_in_the_audit_log() {
+        let change = AdminStateChange::Maintenance { for_ms: 5 };
+        let request = AdminRequest::ChangeAdminState { node: NodeId(4), change, dry_run: false };
+        let expected = "ChangeDuty { node: NodeId(4), change: Maintenance { for_ms: 5 }, dry_run: false }";
+        assert_eq!(describe(&request), expected);
+    }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use dfs_meta::inspect::query::full_backup;
 use dfs_meta::machine::backup::{self, BackupCommand, full};
 use dfs_meta::state::rows;
-use dfs_meta::{Body, Fault, View};
+use dfs_meta::{Command, Fault, View};
 use dfs_proto::msg::backup::{BackupManifest, BackupReply, BackupRequest};
 use dfs_proto::msg::group::NamenodeAddr;
 use dfs_proto::{ClusterId, ErrorKind, NodeId, WireError};
@@ -47,7 +47,7 @@ pub async fn answer(
             return found.map(BackupReply::Located);
         }
         BackupRequest::RecordRun { name, complete } => {
-            namenode.propose(Body::Backup(BackupCommand::RecordRun { name, complete })).await?;
+            namenode.propose(Command::Backup(BackupCommand::RecordRun { name, complete })).await?;
             return Ok(BackupReply::Runs(namenode.read(full::runs)?.into_iter().map(|run| run.name).collect()));
         }
         BackupRequest::SafeMode => {
@@ -60,13 +60,15 @@ pub async fn answer(
         BackupRequest::Finish { name } => finish(namenode, &name).await?,
         BackupRequest::Remove { name } => {
             safe_mode::require_off(namenode)?;
-            namenode.propose(Body::Backup(BackupCommand::Unpin { name: name.clone(), only_incomplete: false })).await?;
+            namenode
+                .propose(Command::Backup(BackupCommand::Unpin { name: name.clone(), only_incomplete: false }))
+                .await?;
             namenode.consensus.exports.end(&name);
             info!(target: "audit", ?name, "backup removed");
         }
         BackupRequest::LeaveSafeMode => {
             safe_mode::remove_incomplete_backups(namenode).await?;
-            namenode.propose(Body::Backup(BackupCommand::LeaveSafeMode)).await?;
+            namenode.propose(Command::Backup(BackupCommand::LeaveSafeMode)).await?;
             info!(target: "audit", "safe mode ended");
             namenode.repair_wanted.notify_one();
         }
@@ -108,7 +110,7 @@ pub async fn pin(namenode: &Namenode, name: String, location: String, late: u32)
     namenode.consensus.exports.end_finished(&namenode.state).map_err(|fault| namenode.faulted(&fault))?;
     namenode.consensus.exports.reserve(&name)?;
     let begun = async {
-        namenode.propose(Body::Backup(BackupCommand::Pin { name: name.clone(), location })).await?;
+        namenode.propose(Command::Backup(BackupCommand::Pin { name: name.clone(), location })).await?;
         let frozen = namenode.consensus.exports.rows(&name)?;
         let (config, cluster, pinned) = (namenode.process.config.clone(), namenode.cluster, name.clone());
         let manifest = frozen.read(move |view| manifest(view, &config, cluster, pinned, late)).await?;
@@ -157,7 +159,7 @@ async fn finish(namenode: &Namenode, name: &str) -> Result<(), WireError> {
     // The reply to an earlier attempt may have been lost.
     if namenode.read(rows::backups)?.pin(name).is_none_or(|pin| pin.next_chunk.is_none()) {
         let next_chunk = namenode.consensus.exports.rows(name)?.read(rows::totals).await?.next_chunk;
-        namenode.propose(Body::Backup(BackupCommand::Complete { name: name.to_owned(), next_chunk })).await?;
+        namenode.propose(Command::Backup(BackupCommand::Complete { name: name.to_owned(), next_chunk })).await?;
         info!(target: "audit", ?name, "backup completed");
     }
     namenode.consensus.exports.end(name);

@@ -5,12 +5,12 @@ mod parents;
 use std::sync::Arc;
 
 use dfs_meta::inspect::query::{self, Asker};
-use dfs_meta::machine::private::{self, Touched};
+use dfs_meta::machine::delegated::{self, Touched};
 use dfs_proto::msg::admin::Liveness;
+use dfs_proto::msg::caching::{Coverage, PartialReply, locks_of};
 use dfs_proto::msg::calls::ServiceReply;
 use dfs_proto::msg::history::listed_directory;
-use dfs_proto::msg::meta::{Answer, MetaReply, Query, RevocationDone, Told};
-use dfs_proto::msg::watches::{Coverage, PartialReply, locks_of};
+use dfs_proto::msg::meta::{Answer, InvalidationAck, MetaReply, PostOpEntry, Query};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, NodeId, SessionId, WireError};
 use dfs_rpc::{Moment, RecvStream, RpcError, SendStream};
 use tracing::debug;
@@ -21,26 +21,27 @@ use crate::leader::{Lease, Shown};
 use crate::namenode::Namenode;
 
 /// As `client::query`, and lets the session cache the answer. The coverage is empty unless the session `accepts_part`.
-pub async fn watched_query(
+pub async fn caching_query(
     namenode: &Arc<Namenode>,
     holder: NodeId,
-    (session, life): (SessionId, u64),
+    (session, cache_stream): (SessionId, u64),
     caller: Caller,
     query: Query,
     accepts_part: bool,
 ) -> Result<PartialReply, WireError> {
     let query = admit_query(namenode, holder, session, &caller, query).await?;
-    let writes = namenode.watches.writes();
+    let writes = namenode.cache_registry.writes();
     let mut answer = read(namenode, holder, session, &caller, &query).await?;
     let mut lease = None;
     if let Some(shown) = cacheable(&query, &answer) {
         // Otherwise each removal in a crowded directory would invalidate every session that has listed it.
         let accepts_part = accepts_part && !matches!(query, Query::ReadDir { .. });
         let now = Moment::now();
-        lease = namenode.watches.watch((session, life), &shown, accepts_part, namenode.lease(now), now);
+        lease =
+            namenode.cache_registry.register((session, cache_stream), &shown, accepts_part, namenode.lease(now), now);
         let files = answer.as_ref().map(accesses::files_in).unwrap_or_default();
         lease = lease.filter(|_| accesses::may_cache(namenode, session, files));
-        if lease.is_some() && namenode.watches.writes() != writes {
+        if lease.is_some() && namenode.cache_registry.writes() != writes {
             // The rows may have changed between the first read and the cache registration.
             answer = read(namenode, holder, session, &caller, &query).await?;
             lease = lease.filter(|_| cacheable(&query, &answer).is_some_and(|again| again == shown));
@@ -54,7 +55,7 @@ pub async fn watched_query(
         _ => None,
     };
     settled(namenode, &query, &answer).await;
-    let reply = MetaReply::Watched { answer, valid_ms: lease.as_ref().map_or(0, millis) };
+    let reply = MetaReply::CacheableAnswer { answer, valid_ms: lease.as_ref().map_or(0, millis) };
     let crowded = lease.map(|lease| lease.crowded).unwrap_or_default();
     Ok(PartialReply { reply, coverage: Coverage { crowded, parent } })
 }
@@ -95,52 +96,57 @@ fn shown<'a>(others: impl IntoIterator<Item = InodeId>, targets: impl IntoIterat
 
 /// The entries for these names, with their directories, for the session to cache. It then need not ask again for what
 /// its own change has invalidated. `None` if it may not cache them, or may not see all of them.
-pub async fn tell(
+pub async fn post_op_entries(
     namenode: &Arc<Namenode>,
     holder: NodeId,
     session: SessionId,
     caller: &Caller,
-    life: u64,
+    cache_stream: u64,
     names: &[(InodeId, Name)],
-) -> Result<Option<(Vec<Told>, u32)>, WireError> {
-    if names.iter().any(|(parent, _)| namenode.watches.is_crowded_for(session, *parent)) {
+) -> Result<Option<(Vec<PostOpEntry>, u32)>, WireError> {
+    if names.iter().any(|(parent, _)| namenode.cache_registry.is_crowded_for(session, *parent)) {
         return Ok(None);
     }
     let look = || {
         let asker = Asker { caller, session, holder, now: namenode.consensus.now() };
-        namenode.read(|view| told(view, &asker, names, &|node| namenode.liveness(node)))
+        namenode.read(|view| post_op(view, &asker, names, &|node| namenode.liveness(node)))
     };
-    let concerned = |told: &[Told]| {
-        shown(told.iter().map(|told| told.directory.inode), told.iter().flat_map(|told| &told.leads_to))
+    let concerned = |post_op: &[PostOpEntry]| {
+        shown(
+            post_op.iter().map(|post_op| post_op.directory.inode),
+            post_op.iter().flat_map(|post_op| &post_op.leads_to),
+        )
     };
-    let writes = namenode.watches.writes();
-    let Some(mut told) = look()? else { return Ok(None) };
-    let shown = concerned(&told);
+    let writes = namenode.cache_registry.writes();
+    let Some(mut post_op) = look()? else { return Ok(None) };
+    let shown = concerned(&post_op);
     let now = Moment::now();
-    let Some(lease) = namenode.watches.watch((session, life), &shown, false, namenode.lease(now), now) else {
+    let Some(lease) =
+        namenode.cache_registry.register((session, cache_stream), &shown, false, namenode.lease(now), now)
+    else {
         return Ok(None);
     };
-    // As in `watched_query`, the rows may have changed between the first read and the cache registration.
-    if namenode.watches.writes() != writes {
-        match look()?.filter(|told| concerned(told) == shown) {
-            Some(again) => told = again,
+    // As in `caching_query`, the rows may have changed between the first read and the cache registration.
+    if namenode.cache_registry.writes() != writes {
+        match look()?.filter(|post_op| concerned(post_op) == shown) {
+            Some(again) => post_op = again,
             None => return Ok(None),
         }
     }
-    let files = told.iter().flat_map(|told| &told.leads_to).filter(|attr| accesses::is_file(attr));
+    let files = post_op.iter().flat_map(|post_op| &post_op.leads_to).filter(|attr| accesses::is_file(attr));
     if !accesses::may_cache(namenode, session, files.map(|attr| attr.inode).collect()) {
         return Ok(None);
     }
-    namenode.watches.settled(&shown.inodes).await;
-    Ok(Some((told, millis(&lease))))
+    namenode.cache_registry.settled(&shown.inodes).await;
+    Ok(Some((post_op, millis(&lease))))
 }
 
-fn told(
+fn post_op(
     view: &dyn dfs_meta::View,
     asker: &Asker<'_>,
     names: &[(InodeId, Name)],
     nodes: &dyn Fn(NodeId) -> Liveness,
-) -> Result<Option<Vec<Told>>, dfs_meta::Fault> {
+) -> Result<Option<Vec<PostOpEntry>>, dfs_meta::Fault> {
     let mut all = Vec::with_capacity(names.len());
     for (parent, name) in names {
         let directory = query::answer(view, asker, &Query::GetAttr { inode: *parent }, nodes)?;
@@ -151,7 +157,7 @@ fn told(
             _ => return Ok(None),
         };
         let touched = Touched { names: vec![(*parent, name)], ..Touched::default() };
-        if !private::in_the_way(view, asker.session, &touched)?.is_empty() {
+        if !delegated::in_the_way(view, asker.session, &touched)?.is_empty() {
             return Ok(None);
         }
         let Ok(Answer::Attr(directory)) = directory else { return Ok(None) };
@@ -163,16 +169,16 @@ fn told(
             }
             None => false,
         };
-        all.push(Told { directory, name: name.clone(), leads_to, empty });
+        all.push(PostOpEntry { directory, name: name.clone(), leads_to, empty });
     }
     Ok(Some(all))
 }
 
 /// Sends invalidations to an admitted session until either side ends the stream.
 pub async fn stream(namenode: &Namenode, session: SessionId, mut send: SendStream, mut recv: RecvStream) {
-    let (life, mut invalidations) = namenode.watches.begin(session, Moment::now());
-    let tell = async {
-        send.send(&Ok::<_, WireError>(ServiceReply::Watching { life })).await?;
+    let (cache_stream, mut invalidations) = namenode.cache_registry.begin(session, Moment::now());
+    let post_op_entries = async {
+        send.send(&Ok::<_, WireError>(ServiceReply::CacheStreamOpened { cache_stream })).await?;
         while let Some(invalidation) = invalidations.recv().await {
             send.send(&invalidation).await?;
         }
@@ -180,16 +186,16 @@ pub async fn stream(namenode: &Namenode, session: SessionId, mut send: SendStrea
         Ok::<_, RpcError>(())
     };
     let hear = async {
-        while let Some(RevocationDone { number }) = recv.recv_optional().await? {
-            namenode.watches.done(session, life, number);
+        while let Some(InvalidationAck { number }) = recv.recv_optional().await? {
+            namenode.cache_registry.done(session, cache_stream, number);
         }
         Ok::<_, RpcError>(())
     };
     let ended = tokio::select! {
-        ended = tell => ended,
+        ended = post_op_entries => ended,
         ended = hear => ended,
     };
-    debug!(%session, generation = life, ?ended, "watch stream ended");
-    namenode.watches.end(session, life);
+    debug!(%session, generation = cache_stream, ?ended, "watch stream ended");
+    namenode.cache_registry.end(session, cache_stream);
     send.reset();
 }

@@ -64,7 +64,7 @@ async fn slot(namenode: &Namenode, root: InodeId) -> Result<OwnedSemaphorePermit
 
 fn with_replicas<T>(namenode: &Namenode, check: impl FnOnce(Known<'_>) -> T) -> T {
     let live = |node| namenode.liveness(node) == Liveness::Live;
-    check(Known { live: &live, bad: &|chunk, node| namenode.term.board.is_bad(chunk, node) })
+    check(Known { live: &live, bad: &|chunk, node| namenode.term.repair_state.is_bad(chunk, node) })
 }
 
 fn check_hash(view: &dyn View) -> Result<FsckReport, Fault> {

@@ -5,22 +5,22 @@ use std::sync::Arc;
 
 use dfs_meta::inspect::moves::MoveCount;
 use dfs_meta::inspect::query::{self, Asker};
+use dfs_meta::machine::delegated::{self, Touched};
 use dfs_meta::machine::effects::Effects;
 use dfs_meta::machine::hadoop::for_hadoop;
-use dfs_meta::machine::private::{self, Touched};
 use dfs_meta::machine::scope;
 use dfs_meta::state::locks::Holder;
 use dfs_meta::state::rows;
 use dfs_meta::state::rows::migration::migrations;
 use dfs_meta::state::rows::session_journals::open_journal;
-use dfs_meta::{Body, Reply};
+use dfs_meta::{Command, Reply};
 use dfs_proto::limits::REQUEST_GROUPS_MAX;
 use dfs_proto::limits::{LOCATE_SEQUENTIAL, OPEN_AHEAD_MAX};
+use dfs_proto::msg::caching::locks_of;
 use dfs_proto::msg::hadoop::CallAttempt;
 use dfs_proto::msg::meta::{Answer, MetaReply, Op, OpReply, Query};
 use dfs_proto::msg::node::Order;
 use dfs_proto::msg::qualifier::Qualifier;
-use dfs_proto::msg::watches::locks_of;
 use dfs_proto::{Caller, ChunkId, Epoch, ErrorKind, InodeId, Name, NodeId, RequestId, SessionId, WireError};
 use tokio::time::Instant;
 use tracing::{debug, info};
@@ -47,12 +47,12 @@ pub async fn open_session(
     if description.len() > DESCRIPTION_MAX {
         return Err(WireError::new(ErrorKind::InvalidArgument, "the description is longer than 255 bytes"));
     }
-    match namenode.propose(Body::OpenSession { description: description.clone(), holder }).await? {
+    match namenode.propose(Command::OpenSession { description: description.clone(), holder }).await? {
         Reply::Session(grant) => {
             namenode.sessions.opened(grant.session, holder, Instant::now());
             info!(target: "audit", session = %grant.session, client = %holder, description, "session opened");
-            Ok(match namenode.read(rows::governed)? {
-                Some(_) => MetaReply::GovernedSession(grant),
+            Ok(match namenode.read(rows::quota_domains)? {
+                Some(_) => MetaReply::SessionWithDomains(grant),
                 None => MetaReply::Session(grant),
             })
         }
@@ -66,7 +66,7 @@ pub async fn heard(namenode: &Namenode, holder: NodeId, session: SessionId) -> R
     namenode.leading()?;
     // This check comes first, because the copy can end the session. A refused request still renews the lease.
     let copied = super::groups::require_first_copy(namenode);
-    namenode.note_contact();
+    namenode.record_contact();
     let known = namenode.sessions.renew(session, holder, Instant::now());
     if let Err(error) = &known {
         namenode.read_barrier().await?;
@@ -94,10 +94,12 @@ pub async fn renew(namenode: &Namenode, holder: NodeId, session: SessionId) -> R
     namenode.read_barrier().await?;
     let announce = namenode.opens.must_announce(session);
     namenode.read(|view| {
-        let governed = rows::governed(view)?.is_some();
-        let has_changed = governed || rows::get(view, &rows::DefaultsRow::key())?.is_some();
+        let has_domains = rows::quota_domains(view)?.is_some();
+        let has_changed = has_domains || rows::get(view, &rows::DefaultsRow::key())?.is_some();
         Ok(match rows::config(view)?.filter(|_| has_changed) {
-            Some(config) => MetaReply::Renewed { announce, governed, default_replication: config.default_replication },
+            Some(config) => {
+                MetaReply::Renewed { announce, has_domains, default_replication: config.default_replication }
+            }
             None if announce => MetaReply::Announce,
             None => MetaReply::Done,
         })
@@ -112,7 +114,7 @@ pub struct Mutation {
     pub caller: Caller,
     pub op: Op,
     /// The number of the session's cache stream. A client that sends it also gets the cache updates with the reply.
-    pub life: Option<u64>,
+    pub cache_stream: Option<u64>,
     /// The session's machine.
     pub from: IpAddr,
     pub origin: Origin,
@@ -136,9 +138,9 @@ pub async fn resume_call(
     heard(namenode, holder, session).await?;
     namenode.read(|view| query::check_session(view, session, holder))??;
     super::safe_mode::require_off(namenode)?;
-    let Reply::Op(reply) = namenode.propose(Body::ResumeCall(call)).await? else { return Ok(MetaReply::Done) };
+    let Reply::Op(reply) = namenode.propose(Command::ResumeCall(call)).await? else { return Ok(MetaReply::Done) };
     // The earlier attempt may still be waiting for its invalidations.
-    namenode.watches.all_settled().await;
+    namenode.cache_registry.all_settled().await;
     Ok(MetaReply::Mutated(reply))
 }
 
@@ -171,7 +173,7 @@ async fn mutate_recalling(
     let (mut recall, mut place) = (Recall::of_session(namenode, mutation.id.session), None);
     loop {
         let in_the_way = |view: &dyn dfs_meta::View| {
-            let mut held = private::in_the_way(view, mutation.id.session, &touched)?;
+            let mut held = delegated::in_the_way(view, mutation.id.session, &touched)?;
             // A repeated `BeginJournal` must not wait for the leased journal that it has begun.
             held.retain(|(_, holder)| {
                 *holder != mutation.id.session || !matches!(mutation.op, Op::BeginJournal { .. })
@@ -187,12 +189,12 @@ async fn mutate_recalling(
         if recall.shared(in_the_way).await? {
             match mutate_once(namenode, holder, mutation.clone()).await {
                 // Another session got a delegation in the meantime.
-                Err(error) if error.kind == ErrorKind::Private => {}
+                Err(error) if error.kind == ErrorKind::Delegated => {}
                 outcome => {
                     if shows_what_was(&outcome) {
                         let mut inodes = namenode.read(|view| concerned(view, &touched))?;
                         inodes.extend(touched.locks.iter().copied().map(locks_of));
-                        namenode.watches.settled(&inodes).await;
+                        namenode.cache_registry.settled(&inodes).await;
                     }
                     return outcome;
                 }
@@ -228,11 +230,11 @@ async fn commit(
 ) -> Result<MetaReply, WireError> {
     let outcome = mutate_once(namenode, holder, mutation).await;
     match &outcome {
-        Err(error) if error.kind == ErrorKind::Private => {
+        Err(error) if error.kind == ErrorKind::Delegated => {
             let touched = Touched { bytes, ..Touched::default() };
-            leader::recall_all(namenode, namenode.read(|view| private::in_the_way(view, session, &touched))?);
+            leader::recall_all(namenode, namenode.read(|view| delegated::in_the_way(view, session, &touched))?);
         }
-        Err(_) => namenode.watches.settled(&bytes).await,
+        Err(_) => namenode.cache_registry.settled(&bytes).await,
         Ok(_) => {}
     }
     outcome
@@ -280,11 +282,11 @@ fn check_mutation(
 /// One attempt at a mutation. It checks the sender, completes and replicates the command, and signs the grants and
 /// capabilities in the reply.
 async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutation) -> Result<MetaReply, WireError> {
-    let Mutation { id, acked_below, caller, mut op, life, from, origin } = mutation;
+    let Mutation { id, acked_below, caller, mut op, cache_stream, from, origin } = mutation;
     namenode.leading()?;
     let hinders_snapshot = match (&op, &origin) {
         (Op::BeginJournal { .. }, _) => namenode.snapshots.is_taking(),
-        (Op::Sequence { steps }, Origin::Session(Some(_))) => steps.is_empty() && namenode.snapshots.spans_groups(),
+        (Op::Batch { steps }, Origin::Session(Some(_))) => steps.is_empty() && namenode.snapshots.spans_groups(),
         _ => false,
     };
     if hinders_snapshot {
@@ -301,7 +303,8 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
     let Effects { name, grows, locks, returns_delegation, detaches_tree, closes_session, .. } = effects;
     let is_committing_mount = !effects.commits.is_empty() && namenode.term.tokens.uses_tokens(id.session);
     let committed = if is_committing_mount { tokens::written_ranges(effects.commits) } else { Vec::new() };
-    let watching = life.filter(|_| effects.reports_entries).map(|life| (life, effects.owned_entries()));
+    let caching_names =
+        cache_stream.filter(|_| effects.reports_entries).map(|cache_stream| (cache_stream, effects.owned_entries()));
     let [opened, unlinked] =
         [effects.opens, effects.unlinks].map(|entry| entry.map(|(parent, name)| (parent, name.clone())));
     let refused = |error: &WireError| {
@@ -330,7 +333,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         Box::pin(opens::release_before_end(namenode, id.session, &Default::default())).await?;
     }
     let turn = allocation_turn(namenode, &op).await;
-    let placed = require_room(namenode, grows)
+    let placed = require_space(namenode, grows)
         .and_then(|()| tokens::admit_commit(namenode, id.session, &committed))
         .and_then(|()| place(namenode, &op, from));
     let admitted = placed.and_then(|placement| Ok((placement, write_behind::admit(namenode, id.session, &op)?)));
@@ -355,19 +358,20 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
             };
             let has_grace = opens::grant_grace(namenode, &op, expected)?;
             if !has_grace {
-                namenode.watches.ask_to_close(&namenode.opens.of_others(id.session, expected)).await;
+                namenode.cache_registry.ask_to_close(&namenode.opens.of_others(id.session, expected)).await;
             }
             let (guard, Knowledge { mut holders, undecided }) = namenode.opens.remove(name, expected);
             // Most other sessions close the file within its grace period. The leader records the rest afterwards.
             holders.retain(|holder| !has_grace || *holder == id.session);
             let undecided = undecided || has_grace;
             let removal = opens::Removal::new(namenode, guard, expected, holders.clone());
-            let command = Body::Removal { id, acked_below, caller: caller.clone(), op, expected, holders, undecided };
+            let command =
+                Command::Removal { id, acked_below, caller: caller.clone(), op, expected, holders, undecided };
             (Some(Box::new(removal)), command)
         }
         None => {
             let kept = making.clone().map(|making| Box::new(making) as Kept).or(delegating);
-            (kept, Body::Client { id, acked_below, caller: caller.clone(), op, placement })
+            (kept, Command::Client { id, acked_below, caller: caller.clone(), op, placement })
         }
     };
     let command = match origin {
@@ -376,7 +380,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
             if let Qualifier::LockedCopy(copy) = &mut qualifier {
                 copy.agreed = namenode.consensus.clock().agreed();
             }
-            Body::Qualified { qualifier, body: Box::new(command) }
+            Command::Qualified { qualifier, command: Box::new(command) }
         }
         Origin::Hadoop(call) => for_hadoop(command, call),
     };
@@ -415,7 +419,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         namenode.term.lock_waits.leave(inode, Holder { session: id.session, owner: claim.owner }, &claim);
     }
     debug!(target: "audit", request = id.number, session = %id.session, uid = caller.uid, op = name, "mutation done");
-    let changed = namenode.watches.consequences(id).await;
+    let changed = namenode.cache_registry.consequences(id).await;
     // Not earlier, or a mount could get its token back and still find the old version in its cache.
     drop(accesses);
     namenode.term.tokens.committed(id.session, &committed);
@@ -423,20 +427,21 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         let asker = Asker { caller: &caller, session: id.session, holder, now: namenode.consensus.now() };
         namenode.read(|view| query::sign_reply(view, &asker, &mut reply, &|node| namenode.liveness(node)))?;
     }
-    if let Some((life, names)) = watching
-        && let Some((told, valid_ms)) = caching::tell(namenode, holder, id.session, &caller, life, &names).await?
+    if let Some((cache_stream, names)) = caching_names
+        && let Some((post_op, valid_ms)) =
+            caching::post_op_entries(namenode, holder, id.session, &caller, cache_stream, &names).await?
     {
-        return Ok(MetaReply::MutatedTold { reply, changed, told, valid_ms });
+        return Ok(MetaReply::MutatedWithEntries { reply, changed, post_op, valid_ms });
     }
     Ok(match changed.is_empty() {
         true => MetaReply::Mutated(reply),
-        false => MetaReply::MutatedWatched { reply, changed },
+        false => MetaReply::MutatedWithChanges { reply, changed },
     })
 }
 
 /// Refuses changes that grow the state while a namenode's disk is nearly full. Changes that complete earlier work or
 /// may free space still go ahead.
-fn require_room(namenode: &Namenode, grows: bool) -> Result<(), WireError> {
+fn require_space(namenode: &Namenode, grows: bool) -> Result<(), WireError> {
     if grows { namenode.process.reserve.admit_growth() } else { Ok(()) }
 }
 
@@ -468,10 +473,10 @@ pub(super) async fn settled(namenode: &Namenode, query: &Query, answer: &Result<
         Ok(Answer::Page(page)) => inodes.extend(page.entries.iter().map(|entry| entry.inode)),
         Ok(Answer::OpenedAhead { others, .. }) => inodes.extend(others.iter().map(|other| other.attr.inode)),
         Ok(Answer::Lock(_)) => inodes.extend(query.inode().map(locks_of)),
-        Ok(other) => inodes.extend(private::reached(other)),
+        Ok(other) => inodes.extend(delegated::reached(other)),
         Err(_) => {}
     }
-    namenode.watches.settled(&inodes).await;
+    namenode.cache_registry.settled(&inodes).await;
 }
 
 /// Checks that the session may send the query, and waits until the rows include everything committed so far. Returns
@@ -537,19 +542,19 @@ pub(super) async fn read(
             if let (Query::StatFs, Ok(_)) = (&query, &answer) {
                 return Ok((Ok(Answer::StatFs(write_behind::stat_fs(&me, view)?)), Vec::new(), None));
             }
-            let private = query::private_in_answer(view, session, &query, &answer)?;
+            let delegated = query::delegated_in_answer(view, session, &query, &answer)?;
             let unindexed = match &answer {
                 Ok(answer) => scope::unindexed(view, holder, &query, answer)?,
                 Err(_) => None,
             };
-            Ok((answer, private, unindexed))
+            Ok((answer, delegated, unindexed))
         }
     };
     let (mut recall, mut reading) =
         (Recall::of_session(namenode, session), accesses::Reading::begin(namenode, session));
     let mut by_number = if let Query::GetAttr { inode } = query { Some(*inode) } else { None };
     loop {
-        let (mut answer, private, unindexed) = match long {
+        let (mut answer, delegated, unindexed) = match long {
             true => {
                 let _permit = Box::pin(queues::admit_read(namenode, (session, caller.uid))).await?;
                 namenode.read_long(answer.clone()).await?
@@ -559,9 +564,9 @@ pub(super) async fn read(
         if let Some(inode) = by_number.take_if(|_| answer.as_ref().is_err_and(|error| error.kind == ErrorKind::Stale)) {
             // The query is repeated in any case: the creation may have arrived since the answer was read.
             Box::pin(opens::await_creation(namenode, session, inode)).await?;
-        } else if private.is_empty() || recall.shared(|_| Ok(private)).await? {
+        } else if delegated.is_empty() || recall.shared(|_| Ok(delegated)).await? {
             if let Some((directory, names)) = unindexed {
-                Box::pin(namenode.propose(Body::IndexDirectory { directory, names })).await?;
+                Box::pin(namenode.propose(Command::IndexDirectory { directory, names })).await?;
             } else if match &mut answer {
                 Ok(answer) => reading.is_current(query, answer).await?,
                 Err(_) => true,

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::state::rows::confirmation::confirmed_keys;
 use dfs_proto::msg::calls::ServiceReply;
 use dfs_proto::msg::confirmation::ConfirmedKeys;
@@ -31,14 +31,14 @@ pub async fn list(namenode: &Namenode, asker: NodeId) -> Result<ServiceReply, Wi
 pub async fn confirm(namenode: &Arc<Namenode>, keys: ConfirmedKeys) -> Result<(), WireError> {
     groups::require_first(namenode)?;
     namenode.leading()?;
-    change(namenode, Body::ConfirmKeys(keys)).await?;
+    change(namenode, Command::ConfirmKeys(keys)).await?;
     spread::to_all(namenode, None).await.map(drop).map_err(spread::not_in_force)
 }
 
 /// Copies the list of group 0.
 pub async fn adopt(namenode: &Namenode, keys: ConfirmedKeys) -> Result<(), WireError> {
     if namenode.read(confirmed_keys)? != keys {
-        change(namenode, Body::ConfirmKeys(keys)).await?;
+        change(namenode, Command::ConfirmKeys(keys)).await?;
     }
     Ok(())
 }
@@ -53,13 +53,13 @@ pub async fn disable_again(namenode: &Namenode, copy: ConfirmedKeys) -> Result<(
     }
     let own = namenode.read(confirmed_keys)?;
     if own.clone().narrowed_by(&copy) != own {
-        change(namenode, Body::NarrowKeys(copy)).await?;
+        change(namenode, Command::NarrowKeys(copy)).await?;
         tracing::info!(target: "audit", "disabled the keys that an earlier restore had disabled");
     }
     Ok(())
 }
 
-async fn change(namenode: &Namenode, command: Body) -> Result<(), WireError> {
+async fn change(namenode: &Namenode, command: Command) -> Result<(), WireError> {
     let earlier = namenode.read(confirmed_keys)?.nodes;
     namenode.propose(command).await?;
     namenode.follow_confirmed_keys()?;

@@ -7,14 +7,14 @@ use std::time::Duration;
 use dfs_meta::machine::admin_state;
 use dfs_meta::machine::chunk_keys::ChunkKeys;
 use dfs_meta::state::rows;
-use dfs_meta::{Body, Fault, View};
+use dfs_meta::{Command, Fault, View};
 use dfs_planner::reconcile::{self, Verdict};
 use dfs_proto::chunk::{digest_shard, replica_digest};
 use dfs_proto::limits::{DIGEST_SHARDS, NODE_NAME_MAX, ORDERS_MAX, SHARD_PAGE_MAX};
-use dfs_proto::msg::admin::{Duty, Liveness};
+use dfs_proto::msg::admin::{AdminState, Liveness};
 use dfs_proto::msg::node::{Heartbeat, HeartbeatReply, NodeReply, NodeRequest, Order, Outcome, ReplicaReport};
 use dfs_proto::msg::session_journal::FIRST_RECORD;
-use dfs_proto::{ChunkId, Epoch, ErrorKind, NodeId, Noted, WireError};
+use dfs_proto::{ChunkId, Epoch, ErrorKind, FoundRecord, NodeId, WireError};
 use dfs_rpc::Connection;
 use dfs_rpc::memory::DeletionGuard;
 use tokio::time::Instant;
@@ -82,12 +82,12 @@ async fn heartbeat_came(
 ) -> Result<HeartbeatReply, WireError> {
     check(&heartbeat)?;
     let received = machine_time();
-    if let Duty::Removed { .. } = namenode.read(|view| rows::duty(view, node))? {
+    if let AdminState::Removed { .. } = namenode.read(|view| rows::admin_state(view, node))? {
         return Err(WireError::new(ErrorKind::Forbidden, admin_state::removed(node)));
     }
     super::identities::admit(namenode, node, source, &heartbeat).await?;
     let now = Instant::now();
-    namenode.note_contact();
+    namenode.record_contact();
     namenode.consensus.clock().witness(node, heartbeat.now);
     let before = namenode.liveness(node);
     if namenode.nodes.heard(node, &heartbeat, now, received) {
@@ -99,10 +99,10 @@ async fn heartbeat_came(
         namenode.repair_wanted.notify_one();
     }
     let Ok(term) = namenode.leading() else {
-        let standing = namenode.consensus.standing();
+        let raft_status = namenode.consensus.raft_status();
         return Ok(HeartbeatReply {
             leading: false,
-            term: standing.term,
+            term: raft_status.term,
             orders: Vec::new(),
             keys: Vec::new(),
             want_shards: Vec::new(),
@@ -113,9 +113,13 @@ async fn heartbeat_came(
     register(namenode, node, &heartbeat).await?;
     // The datanode no longer lists a completed copy, but that is in flight until it is committed.
     let completed = heartbeat.outcomes.iter().filter_map(adoption::copy_of).map(|(chunk, ..)| chunk);
-    namenode.term.board.copying(node, &completed.chain(heartbeat.copying.iter().copied()).collect::<Vec<_>>(), now);
+    namenode.term.repair_state.copying(
+        node,
+        &completed.chain(heartbeat.copying.iter().copied()).collect::<Vec<_>>(),
+        now,
+    );
     if namenode.in_safe_mode() {
-        super::safe_mode::note_open(namenode, &heartbeat.open)?;
+        super::safe_mode::record_open(namenode, &heartbeat.open)?;
     } else if !heartbeat.open.is_empty() && namenode.term.reports.is_time_for_open(node, now) {
         // This heartbeat does not wait for the check. The resulting orders go with the next one.
         let (namenode, open) = (namenode.clone(), heartbeat.open);
@@ -141,7 +145,7 @@ async fn heartbeat_came(
     let (keys, counted) = namenode.read(|view| {
         Ok((ChunkKeys::read(view)?.accepted(namenode.consensus.now()), namenode.state.node_digests(node)?))
     })?;
-    let is_backed_up = namenode.term.orders.is_backed_up(node) || namenode.term.board.is_committing_for(node);
+    let is_backed_up = namenode.term.orders.is_backed_up(node) || namenode.term.repair_state.is_committing_for(node);
     let want_shards = match heartbeat.scanned {
         true => namenode.term.reports.compare(node, &heartbeat.digests, &counted, is_backed_up, now),
         // A datanode that is still scanning its disks may have replicas that it does not list yet.
@@ -170,7 +174,7 @@ fn take_orders(namenode: &Namenode, node: NodeId, scanned: bool, now: Instant) -
     };
     // This comes first, so that none of these replicas is adopted in the meantime.
     for chunk in orders.iter().filter_map(deleted) {
-        namenode.term.board.deletion_handed_out(chunk, node, now);
+        namenode.term.repair_state.deletion_handed_out(chunk, node, now);
     }
     let mut doubtful = Vec::new();
     let given = namenode.read(|view| {
@@ -180,7 +184,7 @@ fn take_orders(namenode: &Namenode, node: NodeId, scanned: bool, now: Instant) -
             match deleted(&order) {
                 Some(chunk) if !may_delete(namenode, view, &mut agreement, node, scanned, chunk, &mut doubtful)? => {
                     debug!(%chunk, %node, "keeping this replica because no other good replica is known");
-                    namenode.term.board.deletion_ended(chunk, node);
+                    namenode.term.repair_state.deletion_ended(chunk, node);
                 }
                 _ => given.push(order),
             }
@@ -195,7 +199,7 @@ fn take_orders(namenode: &Namenode, node: NodeId, scanned: bool, now: Instant) -
 /// Orders datanodes to verify replicas whose existence is in doubt.
 pub fn ask_to_verify(namenode: &Namenode, doubtful: Vec<(NodeId, ChunkId, Epoch)>) {
     for (node, chunk, epoch) in doubtful {
-        if namenode.term.board.may_ask(chunk, node, Instant::now()) {
+        if namenode.term.repair_state.may_ask(chunk, node, Instant::now()) {
             verify(namenode, node, chunk, epoch);
         }
     }
@@ -228,10 +232,10 @@ fn may_delete(
     }
     let mut differing = Vec::new();
     for other in row.replicas {
-        if namenode.liveness(other) != Liveness::Live || namenode.term.board.is_bad(chunk, other) {
+        if namenode.liveness(other) != Liveness::Live || namenode.term.repair_state.is_bad(chunk, other) {
             continue;
         }
-        if namenode.term.board.last_read(chunk, other) > gained || agreement.holds(other, shard)? {
+        if namenode.term.repair_state.last_read(chunk, other) > gained || agreement.holds(other, shard)? {
             return Ok(true);
         }
         differing
@@ -259,7 +263,7 @@ fn check(heartbeat: &Heartbeat) -> Result<(), WireError> {
 async fn register(namenode: &Arc<Namenode>, node: NodeId, heartbeat: &Heartbeat) -> Result<(), WireError> {
     let known = namenode.read(|view| rows::datanode(view, node))?;
     if known.is_none_or(|row| row.addr != heartbeat.addr) {
-        namenode.propose(Body::PutDatanode { node, addr: heartbeat.addr }).await?;
+        namenode.propose(Command::PutDatanode { node, addr: heartbeat.addr }).await?;
         info!(%node, addr = %heartbeat.addr, "datanode registered");
     }
     Ok(())
@@ -279,7 +283,8 @@ async fn look_at_open(namenode: &Arc<Namenode>, node: NodeId, open: Vec<ReplicaR
             for replica in open.iter().filter(|replica| !is_changing(&judge, node, replica.chunk)) {
                 let (chunk, shard) = (replica.chunk, digest_shard(replica.chunk));
                 let row = rows::chunk(view, chunk)?;
-                let good = |other| judge.liveness(other) == Liveness::Live && !judge.term.board.is_bad(chunk, other);
+                let good =
+                    |other| judge.liveness(other) == Liveness::Live && !judge.term.repair_state.is_bad(chunk, other);
                 let uncounted = row.as_ref().filter(|row| !row.replicas.contains(&node));
                 if uncounted.is_some_and(|row| !row.is_sealed()) {
                     judge.term.journals.found_on(chunk, node);
@@ -295,7 +300,7 @@ async fn look_at_open(namenode: &Arc<Namenode>, node: NodeId, open: Vec<ReplicaR
                 };
                 let mut sealed = true;
                 for other in row.iter().flat_map(|row| &row.replicas) {
-                    if !agreement.holds(*other, shard)? && !judge.term.board.was_read_lately(chunk, *other) {
+                    if !agreement.holds(*other, shard)? && !judge.term.repair_state.was_read_lately(chunk, *other) {
                         sealed = false;
                         if judge.term.reports.goes_on_differing(*other, shard, now) {
                             doubtful.extend(row.as_ref().map(|row| (*other, chunk, row.epoch)));
@@ -310,7 +315,7 @@ async fn look_at_open(namenode: &Arc<Namenode>, node: NodeId, open: Vec<ReplicaR
         })
         .await?;
     for (chunk, epoch) in left {
-        namenode.term.board.deletion_ordered(chunk, node, Instant::now());
+        namenode.term.repair_state.deletion_ordered(chunk, node, Instant::now());
         namenode.term.orders.push(node, Order::Delete { chunk, epoch });
     }
     ask_to_verify(namenode, doubtful);
@@ -327,65 +332,65 @@ fn outcome_came(namenode: &Namenode, node: NodeId, outcome: Outcome, has_failed_
                 Ok(None) => debug!(%chunk, %node, reason, "the chunk was deleted while it was being copied"),
                 _ => warn!(%chunk, %node, reason, "replica copy failed"),
             }
-            namenode.term.board.copy_ended(chunk, node);
+            namenode.term.repair_state.copy_ended(chunk, node);
             // As below, this matters only if the members that the chunk is decoded from are damaged.
             if namenode.read(|view| dfs_meta::machine::stripes::is_member(view, chunk)).unwrap_or(false) {
-                namenode.term.board.copy_hopeless(chunk, Instant::now());
+                namenode.term.repair_state.copy_hopeless(chunk, Instant::now());
             }
             match bad_sources.is_empty() {
-                true => namenode.term.board.copy_failed(chunk, node, Instant::now()),
+                true => namenode.term.repair_state.copy_failed(chunk, node, Instant::now()),
                 // Matters only where the planner has nothing but damaged replicas to copy from.
-                false => namenode.term.board.copy_hopeless(chunk, Instant::now()),
+                false => namenode.term.repair_state.copy_hopeless(chunk, Instant::now()),
             }
             for source in bad_sources {
                 verify(namenode, source, chunk, epoch);
             }
         }
         Outcome::Bad { chunk, epoch, reason } => {
-            namenode.term.board.damaged_before_commit(chunk, node, epoch, None);
+            namenode.term.repair_state.damaged_before_commit(chunk, node, epoch, None);
             if counts(namenode, node, chunk, epoch) {
-                if !namenode.term.board.is_bad(chunk, node) {
+                if !namenode.term.repair_state.is_bad(chunk, node) {
                     warn!(%chunk, %node, reason, "datanode reported a bad replica");
                 }
                 // A report can be older than the heartbeat that carries it, or be made while the volume is scanned.
-                match has_failed_volume || namenode.term.board.may_return(chunk, node) {
-                    true => namenode.term.board.found_offline(chunk, node, epoch),
-                    false => namenode.term.board.found_bad(chunk, node, epoch, None),
+                match has_failed_volume || namenode.term.repair_state.may_return(chunk, node) {
+                    true => namenode.term.repair_state.found_offline(chunk, node, epoch),
+                    false => namenode.term.repair_state.found_bad(chunk, node, epoch, None),
                 }
             }
         }
         Outcome::Short { chunk, epoch, len } => {
-            namenode.term.board.damaged_before_commit(chunk, node, epoch, Some(len));
+            namenode.term.repair_state.damaged_before_commit(chunk, node, epoch, Some(len));
             if counts(namenode, node, chunk, epoch) {
                 // Expected after a client crash. If no replica has the missing bytes, repair logs the loss.
                 info!(%chunk, %node, len, "replica is shorter than the committed length and will be replaced");
-                namenode.term.board.found_bad(chunk, node, epoch, Some(len));
+                namenode.term.repair_state.found_bad(chunk, node, epoch, Some(len));
             }
         }
         // A replica that is not sealed yet can be verified too.
         Outcome::Verified { chunk, epoch, .. } => match sealed_row(namenode, chunk, epoch) {
-            Some(_) => namenode.term.board.was_read(chunk, node, Instant::now()),
-            None => namenode.term.board.found_good(chunk, node),
+            Some(_) => namenode.term.repair_state.was_read(chunk, node, Instant::now()),
+            None => namenode.term.repair_state.found_good(chunk, node),
         },
-        Outcome::Deleted { chunk, .. } => namenode.term.board.deletion_ended(chunk, node),
+        Outcome::Deleted { chunk, .. } => namenode.term.repair_state.deletion_ended(chunk, node),
         Outcome::Class { chunk, class, placed } => {
             return namenode.term.placer.answered(chunk, node, &class, placed, Instant::now());
         }
-        Outcome::Unwanted { chunk, .. } => namenode.term.board.unwanted(chunk, node, Instant::now()),
-        Outcome::Gathered { chunk, hash, .. } => gathered(namenode, node, chunk, Ok(hash)),
-        Outcome::GatherFailed { chunk, reason, .. } => gathered(namenode, node, chunk, Err(reason)),
+        Outcome::Unwanted { chunk, .. } => namenode.term.repair_state.unwanted(chunk, node, Instant::now()),
+        Outcome::Compacted { chunk, hash, .. } => compacted(namenode, node, chunk, Ok(hash)),
+        Outcome::CompactionFailed { chunk, reason, .. } => compacted(namenode, node, chunk, Err(reason)),
         Outcome::Encoded { chunk, fault } => namenode.encodings.answered(Task::Encode(chunk), node, Vec::new(), fault),
         Outcome::StripeChecked { stripe, hashes, fault } => {
             namenode.encodings.answered(Task::Check(stripe), node, hashes, fault);
         }
         Outcome::Suspected { chunk, epoch, node: holder } => ask_to_verify(namenode, vec![(holder, chunk, epoch)]),
-        Outcome::JournalEnded { chunk, notes, fault, .. } => {
+        Outcome::JournalEnded { chunk, records, fault, .. } => {
             if let Some(fault) = &fault {
                 warn!(%chunk, %node, fault, "journal replica is incomplete");
             }
-            let sound = notes.iter().all(Noted::is_sound);
+            let sound = records.iter().all(FoundRecord::is_sound);
             let answer =
-                JournalAnswer { notes: if sound { notes } else { Vec::new() }, whole: sound && fault.is_none() };
+                JournalAnswer { records: if sound { records } else { Vec::new() }, whole: sound && fault.is_none() };
             namenode.term.journals.answered(chunk, node, answer);
             return namenode.journals_wanted.notify_one();
         }
@@ -393,8 +398,8 @@ fn outcome_came(namenode: &Namenode, node: NodeId, outcome: Outcome, has_failed_
     namenode.repair_wanted.notify_one();
 }
 
-fn gathered(namenode: &Namenode, node: NodeId, chunk: ChunkId, answer: Result<u64, String>) {
-    namenode.term.gatherings.answered(chunk, node, answer);
+fn compacted(namenode: &Namenode, node: NodeId, chunk: ChunkId, answer: Result<u64, String>) {
+    namenode.term.compactions.answered(chunk, node, answer);
     namenode.compaction_wanted.notify_one();
 }
 
@@ -421,8 +426,8 @@ fn verify(namenode: &Namenode, node: NodeId, chunk: ChunkId, epoch: Epoch) {
 /// Whether a replica is being copied or is about to be deleted. It must not be adopted before the deletion.
 fn is_changing(namenode: &Namenode, node: NodeId, chunk: ChunkId) -> bool {
     namenode.term.orders.will_delete(node, chunk)
-        || namenode.term.board.is_being_deleted(chunk, node)
-        || namenode.term.board.copy_under_way(chunk, node)
+        || namenode.term.repair_state.is_being_deleted(chunk, node)
+        || namenode.term.repair_state.copy_under_way(chunk, node)
 }
 
 /// Compares the complete report of one shard with the rows.
@@ -440,7 +445,8 @@ async fn report_came(
     }
     // The rows must be at least as new as any order that the datanode has had from any leader.
     namenode.read_barrier().await?;
-    let returned = report.iter().filter(|replica| replica.sealed && namenode.term.board.is_bad(replica.chunk, node));
+    let returned =
+        report.iter().filter(|replica| replica.sealed && namenode.term.repair_state.is_bad(replica.chunk, node));
     ask_to_verify(namenode, returned.take(RETURNED_MAX).map(|replica| (node, replica.chunk, replica.epoch)).collect());
     if namenode.in_safe_mode() {
         return super::safe_mode::reconcile(namenode, node, shard, report).await;
@@ -455,8 +461,9 @@ async fn report_came(
                     continue;
                 }
                 let row = rows::chunk(view, replica.chunk)?;
-                let good =
-                    |other| judge.liveness(other) == Liveness::Live && !judge.term.board.is_bad(replica.chunk, other);
+                let good = |other| {
+                    judge.liveness(other) == Liveness::Live && !judge.term.repair_state.is_bad(replica.chunk, other)
+                };
                 let verdict = verdict_on(row.as_ref(), next_chunk, node, replica, &good);
                 // The only replica counts at once, so that its intact frames can be read.
                 let is_further = verdict == Verdict::Adopt
@@ -485,13 +492,13 @@ async fn report_came(
             // A seal may have just left this replica out. `look_at_open` deletes it when that is safe.
             Verdict::Delete { .. } if !replica.sealed => {}
             Verdict::Delete { epoch } => {
-                namenode.term.board.deletion_ordered(chunk, node, Instant::now());
+                namenode.term.repair_state.deletion_ordered(chunk, node, Instant::now());
                 namenode.term.orders.push(node, Order::Delete { chunk, epoch });
             }
             Verdict::Adopt => whole.extend(sealed_as),
             Verdict::Short => {
                 warn!(%chunk, %node, len, "sealed replica is shorter than the committed length");
-                namenode.term.board.found_bad(chunk, node, own_epoch, None);
+                namenode.term.repair_state.found_bad(chunk, node, own_epoch, None);
             }
         }
     }

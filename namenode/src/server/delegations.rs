@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use dfs_meta::machine::delegated::{self, Touched};
 use dfs_meta::machine::delegation;
-use dfs_meta::machine::private::{self, Touched};
 use dfs_meta::state::rows;
-use dfs_meta::{Body, Fault, View};
+use dfs_meta::{Command, Fault, View};
 use dfs_proto::limits::REVOKED_MAX;
 use dfs_proto::msg::delegation::{DelegatedDirectory, DelegationRequest};
 use dfs_proto::{ErrorKind, InodeId, RequestId, WireError};
@@ -24,7 +24,7 @@ pub async fn prepare(
     if namenode.read(|view| rows::has_reply(view, id))? {
         return Ok(Vec::new());
     }
-    if !request.held && !namenode.watches.allows_delegation(id.session, request.directory) {
+    if !request.held && !namenode.cache_registry.allows_delegation(id.session, request.directory) {
         return Err(WireError::new(ErrorKind::WouldBlock, "several other clients are using the directory"));
     }
     let wanted = request.clone();
@@ -33,7 +33,7 @@ pub async fn prepare(
         return Err(WireError::new(ErrorKind::NotPermitted, "the new leader does not know all open files yet"));
     }
     let open = namenode.opens.of_others(id.session, selected.iter().flat_map(DelegatedDirectory::files));
-    namenode.watches.ask_to_close(&open).await;
+    namenode.cache_registry.ask_to_close(&open).await;
     let mut guards = Vec::new();
     for file in selected.iter().flat_map(DelegatedDirectory::files) {
         let (guard, holders) = namenode.opens.settle(file);
@@ -49,16 +49,20 @@ pub async fn prepare(
 /// Waits until no session holds the directory.
 pub async fn recall_directory(recall: &mut Recall<'_>, directory: InodeId) -> Result<(), WireError> {
     let touched = Touched { inodes: vec![directory], ..Touched::default() };
-    while !recall.shared(|view| private::in_the_way(view, rows::RECLAIM_QUEUE, &touched)).await? {}
+    while !recall.shared(|view| delegated::in_the_way(view, rows::RECLAIM_QUEUE, &touched)).await? {}
     Ok(())
 }
 
 /// Proposes a command that `apply` may refuse while `directory` is delegated.
-pub async fn propose_recalling(namenode: &Arc<Namenode>, directory: InodeId, command: Body) -> Result<(), WireError> {
+pub async fn propose_recalling(
+    namenode: &Arc<Namenode>,
+    directory: InodeId,
+    command: Command,
+) -> Result<(), WireError> {
     let mut recall = Recall::new(namenode);
     loop {
         match namenode.propose(command.clone()).await {
-            Err(error) if error.kind == ErrorKind::Private => recall_directory(&mut recall, directory).await?,
+            Err(error) if error.kind == ErrorKind::Delegated => recall_directory(&mut recall, directory).await?,
             outcome => return outcome.map(drop),
         }
     }

@@ -128,7 +128,7 @@ pub fn of(request: &MetaRequest) -> Description {
         // `dfs_meta::scope` keeps these within the scope of a restricted key.
         MetaRequest::OpenSession { .. } => of_client("open session"),
         MetaRequest::Mutate { id, op, hadoop: None, .. } => of_mutation(&id.session, op),
-        MetaRequest::Query { session, query, .. } | MetaRequest::WatchedQuery { session, query, .. } => Description {
+        MetaRequest::Query { session, query, .. } | MetaRequest::CachingQuery { session, query, .. } => Description {
             inode: query.inode(),
             is_query: true,
             label: Label::Fixed(events::of_query(query)),
@@ -274,7 +274,7 @@ pub fn of(request: &MetaRequest) -> Description {
         },
         // `lookup_and_open` admits each of its two queries by the description of that query.
         MetaRequest::LookupAndOpen { session, .. } => Description { session: Some(*session), ..of_mounts("query") },
-        MetaRequest::WatchStream { session } => Description { session: Some(*session), ..of_mounts("watch") },
+        MetaRequest::OpenCacheStream { session } => Description { session: Some(*session), ..of_mounts("watch") },
         MetaRequest::TokenStream { session }
         | MetaRequest::ClaimTokens { session, .. }
         | MetaRequest::AnnounceSize { session, .. } => Description { session: Some(*session), ..of_mounts("tokens") },
@@ -332,7 +332,7 @@ fn of_admin(request: &AdminRequest) -> Description {
         AdminRequest::Backup(BackupRequest::List) => {
             Description { deadline: SCAN_DEADLINE, ..unaudited("admin", ADMINS) }
         }
-        AdminRequest::ChangeDuty { .. } | AdminRequest::Stripes(StripeRequest::AcceptLoss { .. }) => {
+        AdminRequest::ChangeAdminState { .. } | AdminRequest::Stripes(StripeRequest::AcceptLoss { .. }) => {
             Description { deadline: SCAN_DEADLINE, ..for_admins }
         }
         AdminRequest::Diagnose(

@@ -40,7 +40,7 @@ pub async fn answer(
                 let places = nodes.into_iter().map(|node| (node.node, node.place)).collect();
                 let known = Known {
                     live: &|node| live.contains(&node),
-                    bad: &|chunk, node| namenode.term.board.is_bad(chunk, node),
+                    bad: &|chunk, node| namenode.term.repair_state.is_bad(chunk, node),
                 };
                 let (chunks, next) = risk::exposed(view, known, &places, &failed, candidates.as_ref(), from)?;
                 Ok(DiagnoseReply::Exposed { chunks, next })
@@ -107,7 +107,7 @@ async fn scan<T: Send + 'static>(
 }
 
 fn nodes(namenode: &Namenode, view: &dyn View) -> Result<Vec<NodeView>, Fault> {
-    Ok(namenode.nodes.for_repair(&namenode.datanodes(view)?, &rows::duties(view)?, Instant::now()))
+    Ok(namenode.nodes.for_repair(&namenode.datanodes(view)?, &rows::admin_states(view)?, Instant::now()))
 }
 
 /// The chunks that may be exposed, or lost with `failed`; `None` if the caller has to look at all chunks.
@@ -125,17 +125,17 @@ fn is_live(node: &NodeView) -> bool {
 }
 
 fn forecast(namenode: &Namenode, view: &dyn View, failed: &BTreeSet<NodeId>) -> Result<Forecast, Fault> {
-    let (mut nodes, duties) = (nodes(namenode, view)?, rows::duties(view)?);
+    let (mut nodes, admin_states) = (nodes(namenode, view)?, rows::admin_states(view)?);
     for node in nodes.iter_mut().filter(|node| failed.contains(&node.node)) {
         (node.liveness, node.excused) = (Liveness::Dead, false);
     }
     let live: BTreeSet<NodeId> = nodes.iter().filter(|node| is_live(node)).map(|node| node.node).collect();
     let policy = survey::policy(namenode, view)?;
-    let troubled = namenode.term.board.troubles().iter().map(Trouble::chunk).collect();
+    let troubled = namenode.term.repair_state.troubles().iter().map(Trouble::chunk).collect();
     let fault = Cell::new(None);
     let annotate = |chunk: &mut ChunkView| {
-        namenode.term.board.annotate(chunk);
-        chunk.mark_leaving(&duties, &|node| live.contains(&node));
+        namenode.term.repair_state.annotate(chunk);
+        chunk.mark_leaving(&admin_states, &|node| live.contains(&node));
         // This adds the storage class. The list of datanodes matters only for chunks that need no repair.
         if let Err(error) = namenode.term.placer.annotate(view, &[], [chunk]) {
             fault.set(Some(error));
@@ -146,7 +146,11 @@ fn forecast(namenode: &Namenode, view: &dyn View, failed: &BTreeSet<NodeId>) -> 
     let timers = &namenode.process.config.timers;
     Ok(Forecast {
         planning_ms: passes * REPAIR_PASS_EVERY.as_millis() as u64,
-        measured_bytes_per_s: namenode.term.board.copy_rate().map(|rate| rate * u64::from(policy.copies_in_per_node)),
+        measured_bytes_per_s: namenode
+            .term
+            .repair_state
+            .copy_rate()
+            .map(|rate| rate * u64::from(policy.copies_in_per_node)),
         process_detection_ms: timers.datanode_vanished_ms.min(timers.datanode_dead_ms),
         machine_detection_ms: timers.datanode_dead_ms,
         ..forecast

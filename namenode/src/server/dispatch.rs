@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::inspect::query;
 use dfs_proto::WireError;
+use dfs_proto::msg::caching::PartialReply;
 use dfs_proto::msg::calls::ServiceReply;
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::msg::qualifier::Qualifier;
-use dfs_proto::msg::watches::PartialReply;
 use dfs_rpc::{Connection, SendStream};
 use serde::Serialize;
 use tokio::time::Instant;
@@ -81,9 +81,10 @@ pub async fn dispatch(
         MetaRequest::Query { session, caller, query } => {
             client::query(namenode, key, session, caller, query).await.map(Reply::Meta)
         }
-        MetaRequest::WatchedQuery { session, caller, query, life } => {
+        MetaRequest::CachingQuery { session, caller, query, cache_stream } => {
             let partial =
-                caching::watched_query(namenode, key, (session, life), caller, query, accepts_partial_lease).await?;
+                caching::caching_query(namenode, key, (session, cache_stream), caller, query, accepts_partial_lease)
+                    .await?;
             Ok(if accepts_partial_lease { Reply::Partial(partial) } else { Reply::Meta(partial.reply) })
         }
         other => Box::pin(carry_out(namenode, connection, send, other, about, qualifier)).await,
@@ -109,7 +110,7 @@ async fn carry_out(
         MetaRequest::OpenSession { description } => {
             groups::require_joined(namenode)?;
             let reply = client::open_session(namenode, key, description).await?;
-            if let MetaReply::Session(grant) | MetaReply::GovernedSession(grant) = &reply {
+            if let MetaReply::Session(grant) | MetaReply::SessionWithDomains(grant) = &reply {
                 namenode.sessions.heard_from(grant.session, connection.peer_ip(), connection.release());
             }
             reply.into()
@@ -142,9 +143,9 @@ async fn carry_out(
         }
 
         // Mutations.
-        MetaRequest::Mutate { id, acked_below, caller, op, life, hadoop } => {
+        MetaRequest::Mutate { id, acked_below, caller, op, cache_stream, hadoop } => {
             let origin = hadoop.map_or(Origin::Session(qualifier), |hadoop| Origin::Hadoop(hadoop.call));
-            let mutation = Mutation { id, acked_below, caller, op, life, from: connection.peer_ip(), origin };
+            let mutation = Mutation { id, acked_below, caller, op, cache_stream, from: connection.peer_ip(), origin };
             client::mutate(namenode, key, mutation).await?.into()
         }
         MetaRequest::ResumeCall { session, call } => client::resume_call(namenode, key, session, call).await?.into(),
@@ -152,11 +153,11 @@ async fn carry_out(
         // `Server::handle` or `dispatch` serves these.
         MetaRequest::Qualified { .. }
         | MetaRequest::Query { .. }
-        | MetaRequest::WatchedQuery { .. }
+        | MetaRequest::CachingQuery { .. }
         | MetaRequest::PartialQuery { .. }
         | MetaRequest::LookupAndOpen { .. } => return Err(wrong_handler()),
         // `Server::handle` keeps the stream open.
-        MetaRequest::WatchStream { .. } | MetaRequest::TokenStream { .. } => MetaReply::Done.into(),
+        MetaRequest::OpenCacheStream { .. } | MetaRequest::TokenStream { .. } => MetaReply::Done.into(),
 
         // Open files, locks and tokens.
         MetaRequest::Closed { session, inodes } => opens::closed(namenode, key, session, inodes).await?.into(),
@@ -208,7 +209,7 @@ async fn carry_out(
             ServiceReply::KeyGroups(keys::supplementary_groups(namenode, key, wanted).await?).into()
         }
         MetaRequest::OpenHistory { key } => {
-            namenode.propose(Body::OpenHistory { key }).await?;
+            namenode.propose(Command::OpenHistory { key }).await?;
             Box::pin(groups::access::send_key(namenode, key)).await?.into()
         }
         MetaRequest::ConfirmedKeys => confirmation::list(namenode, key).await?.into(),
@@ -262,7 +263,7 @@ async fn carry_out(
         MetaRequest::KnownRevocations(ids) => keys::revoke_again(namenode, ids).await?.into(),
         MetaRequest::KnownConfirmations(copy) => Box::pin(confirmation::disable_again(namenode, copy)).await?.into(),
         MetaRequest::FileSystems(names) => {
-            namenode.nodes.note_file_systems(key, names);
+            namenode.nodes.record_file_systems(key, names);
             MetaReply::Done.into()
         }
         MetaRequest::LeftRecords(left) => {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::machine::history::mounts::{Buffering, buffering};
 use dfs_meta::state::rows;
 use dfs_proto::msg::clients::{AT_RISK_MAX, Eviction, Inquiry, PendingChanges};
@@ -26,17 +26,17 @@ pub async fn evict(namenode: &Arc<Namenode>, session: SessionId) -> Result<Evict
     let row = namenode.read(|view| rows::session(view, session))?;
     let row = row.ok_or_else(|| WireError::new(ErrorKind::NotFound, format!("there is no session {session}")))?;
     let mut is_stored = namenode.term.inquiries.begin_eviction(session);
-    namenode.propose(Body::Forfeit(session)).await?;
+    namenode.propose(Command::Forfeit(session)).await?;
     let (buffers, locked) =
         namenode.read_long(move |view| Ok((buffering(view, session)?, rows::locked_inodes(view, session)?))).await?;
     // The session of a silent client may expire during the wait, after which this can no longer be read.
     let mut at_risk = buffered(namenode, session).await?;
-    let can_ask = buffers != Buffering::Unknown || namenode.watches.is_open(session);
+    let can_ask = buffers != Buffering::Unknown || namenode.cache_registry.is_open(session);
     let (until, mut was_asked, mut is_idle) = (Instant::now() + FLUSH, false, false);
     while can_ask && Instant::now() < until && is_stored.has_changed().is_ok() && !*is_stored.borrow() {
         is_idle = namenode.term.losses.is_idle(session);
         // After an election the client needs a moment to open its stream.
-        was_asked = was_asked || namenode.watches.inquire(session, Inquiry::Evict);
+        was_asked = was_asked || namenode.cache_registry.inquire(session, Inquiry::Evict);
         sleep(POLL).await;
     }
     namenode.sessions.refuse(session);

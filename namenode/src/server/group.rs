@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_proto::msg::group::{GroupMember, GroupReply, GroupRequest, GroupStatus, MemberRole, NamenodeAddr, StateCheck};
 use dfs_proto::{NodeId, WireError};
 
 use crate::group;
 use crate::namenode::Namenode;
-use crate::raft::{Change, Member, Standing};
+use crate::raft::{Change, Member, RaftStatus};
 
 pub async fn answer(namenode: &Arc<Namenode>, request: GroupRequest) -> Result<GroupReply, WireError> {
     let change = match request {
@@ -20,7 +20,7 @@ pub async fn answer(namenode: &Arc<Namenode>, request: GroupRequest) -> Result<G
         }
         GroupRequest::CheckState => {
             namenode.leading()?;
-            namenode.propose(Body::CheckState).await?;
+            namenode.propose(Command::CheckState).await?;
             return Ok(GroupReply::Changed);
         }
         GroupRequest::Add(new) => Change::Add { id: new.node.0, member: member(new) },
@@ -37,7 +37,7 @@ fn member(NamenodeAddr { node: _, name, addr, raft_addr }: NamenodeAddr) -> Memb
 
 pub async fn show(namenode: &Arc<Namenode>) -> Result<GroupStatus, WireError> {
     let leader = namenode.known_leader().await;
-    let standing = namenode.consensus.standing();
+    let raft_status = namenode.consensus.raft_status();
     let me = namenode.process.config.node;
     let one = |(id, member): (&u64, &Member)| {
         let own = *id == me;
@@ -48,17 +48,17 @@ pub async fn show(namenode: &Arc<Namenode>) -> Result<GroupStatus, WireError> {
             name: if member.name.is_empty() { configured.name } else { member.name.clone() },
             addr: member.addr,
             raft_addr: member.raft_addr.or(configured.raft_addr),
-            role: role(&standing, *id),
+            role: role(&raft_status, *id),
             reachable: own || namenode.consensus.reachable(*id),
-            matched_index: if own { Some(standing.last_log_index) } else { standing.matched.get(id).copied() },
+            matched_index: if own { Some(raft_status.last_log_index) } else { raft_status.matched.get(id).copied() },
         }
     };
     Ok(GroupStatus {
         from: NodeId(me),
         leader: leader.map(NodeId),
-        term: standing.term,
-        members: standing.members.iter().map(one).collect(),
-        change: change(namenode, &standing),
+        term: raft_status.term,
+        members: raft_status.members.iter().map(one).collect(),
+        change: change(namenode, &raft_status),
         used: group::used(namenode)?.into_keys().map(NodeId).collect(),
         checks: namenode
             .state
@@ -69,14 +69,14 @@ pub async fn show(namenode: &Arc<Namenode>) -> Result<GroupStatus, WireError> {
     })
 }
 
-fn change(namenode: &Namenode, standing: &Standing) -> Option<String> {
-    let half_done = || (standing.voters.len() > 1).then(|| "completing an interrupted membership change".to_owned());
+fn change(namenode: &Namenode, raft_status: &RaftStatus) -> Option<String> {
+    let half_done = || (raft_status.voters.len() > 1).then(|| "completing an interrupted membership change".to_owned());
     namenode.changes.words().or_else(half_done)
 }
 
 /// A member's role, also during a change of the voters.
-fn role(standing: &Standing, id: u64) -> MemberRole {
-    match &standing.voters[..] {
+fn role(raft_status: &RaftStatus, id: u64) -> MemberRole {
+    match &raft_status.voters[..] {
         [.., last] if last.contains(&id) => MemberRole::Voter,
         sets if sets.iter().any(|set| set.contains(&id)) => MemberRole::Leaving,
         _ => MemberRole::Learner,
@@ -89,8 +89,8 @@ mod tests {
 
     #[test]
     fn a_members_role_is_that_after_the_change() {
-        let standing = Standing { voters: vec![[1, 2, 3].into(), [1, 2, 4].into()], ..Standing::default() };
-        let roles = [1, 3, 4, 5].map(|id| role(&standing, id));
+        let raft_status = RaftStatus { voters: vec![[1, 2, 3].into(), [1, 2, 4].into()], ..RaftStatus::default() };
+        let roles = [1, 3, 4, 5].map(|id| role(&raft_status, id));
         assert_eq!(roles, [MemberRole::Voter, MemberRole::Leaving, MemberRole::Voter, MemberRole::Learner]);
     }
 }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use dfs_meta::machine::groups::removal::may_remove;
 use dfs_meta::machine::groups::{GroupsCommand, has_leases, may_revoke};
 use dfs_meta::state::rows::groups::{list, removed};
-use dfs_proto::msg::admin::{AdminRequest, DutyChange};
+use dfs_proto::msg::admin::{AdminRequest, AdminStateChange};
 use dfs_proto::msg::backup::{BackupRequest, FULL_BACKUP_MARK};
 use dfs_proto::msg::group::GroupRequest;
 use dfs_proto::msg::groups::{Contact, GROUPS_MAX, GroupEntry, GroupId, GroupsReply, GroupsRequest};
@@ -123,7 +123,7 @@ pub async fn answer(namenode: &Arc<Namenode>, peer: NodeId, request: GroupsReque
             let plan = namenode.read_long(move |view| {
                 let _slot = slot;
                 // This change is refused only for a datanode that the group does not have.
-                super::duties::plan(&me, view, node, DutyChange::Recommission)
+                super::admin_states::plan(&me, view, node, AdminStateChange::Recommission)
             });
             Ok(GroupsReply::Weighed(plan.await?.ok()))
         }
@@ -210,7 +210,7 @@ pub fn admit(namenode: &Namenode, request: &AdminRequest) -> Result<Option<Chang
         AdminRequest::SetBalance(_) => Some(Change::Balance),
         AdminRequest::SetTrash(_) => Some(Change::Trash),
         AdminRequest::Revoke { .. } => Some(Change::Keys),
-        AdminRequest::ChangeDuty { dry_run: false, .. }
+        AdminRequest::ChangeAdminState { dry_run: false, .. }
         | AdminRequest::Stripes(StripeRequest::AcceptLoss { remove: Some(_) }) => Some(Change::AdminStates),
         AdminRequest::Keys(KeyRequest::Register(key)) => (!key.scope.is_confined()).then_some(Change::Keys),
         AdminRequest::Keys(KeyRequest::Publish(renewal)) => {

@@ -7,7 +7,7 @@ use dfs_meta::inspect::history::{self, damage};
 use dfs_meta::inspect::query;
 use dfs_meta::machine::history::Flush;
 use dfs_meta::machine::history::mounts::{self, Buffering};
-use dfs_meta::{Body, View};
+use dfs_meta::{Command, View};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::hadoop::CallAttempt;
 use dfs_proto::msg::history::{HistoryReply, HistoryRequest, SnapshotChange};
@@ -38,7 +38,7 @@ pub async fn answer(
         &HistoryRequest::DeclareMount { is_writable } => {
             let known = namenode.read(|view| mounts::buffering(view, session))?;
             if known != Buffering::Mount && (is_writable || known != Buffering::Never) {
-                namenode.propose(Body::DeclareMount { session, is_writable }).await?;
+                namenode.propose(Command::DeclareMount { session, is_writable }).await?;
             }
         }
         HistoryRequest::Flush => {
@@ -69,7 +69,7 @@ async fn unreadable(
     let me = namenode.clone();
     let find = move |view: &dyn View| {
         let live = |node| me.liveness(node) == Liveness::Live;
-        let known = Known { live: &live, bad: &|chunk, node| me.term.board.is_bad(chunk, node) };
+        let known = Known { live: &live, bad: &|chunk, node| me.term.repair_state.is_bad(chunk, node) };
         damage::unreadable(view, peer.id, &files, known)
     };
     namenode.read_long(find).await?
@@ -86,7 +86,7 @@ async fn apply(
     safe_mode::require_off(&namenode)?;
     let command = |flush| {
         let (key, is_admin, caller, change) = (peer.id, peer.role == Role::Admin, caller.clone(), change.clone());
-        Body::ChangeSnapshot { key, is_admin, caller, directory, change, flush, call }
+        Command::ChangeSnapshot { key, is_admin, caller, directory, change, flush, call }
     };
     if let SnapshotChange::Take { name, .. } = &change {
         if snapshots::would_take(&namenode, command).await? {

@@ -120,6 +120,6 @@ async fn change(
         drop(turn);
     }
     transactions::try_finish(&[participant]).await;
-    namenode.watches.all_settled().await;
+    namenode.cache_registry.all_settled().await;
     result.map(|()| junction)
 }

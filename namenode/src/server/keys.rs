@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::machine::chunk_keys::ChunkKeys;
 use dfs_meta::machine::scope;
 use dfs_meta::machine::scope::copies::AccessCommand;
@@ -41,7 +41,7 @@ pub fn check_restricted(
         }
     }
     match request {
-        MetaRequest::Query { session, query, .. } | MetaRequest::WatchedQuery { session, query, .. } => {
+        MetaRequest::Query { session, query, .. } | MetaRequest::CachingQuery { session, query, .. } => {
             lease::require(namenode, key, Access::Query(*session, query))?;
         }
         // The writer of an open file sends it.
@@ -124,11 +124,11 @@ pub async fn supplementary_groups(
 async fn register(namenode: &Arc<Namenode>, key: KeyInfo, groups: Option<Vec<u32>>) -> Result<(), WireError> {
     let (id, scope) = (key.id, key.scope);
     access::admit_subtree(namenode, scope.root()).await?;
-    let body = match groups {
-        Some(groups) => Body::from(AccessCommand::RegisterUserKey { key, groups }),
-        None => Body::RegisterKey(key),
+    let command = match groups {
+        Some(groups) => Command::from(AccessCommand::RegisterUserKey { key, groups }),
+        None => Command::RegisterKey(key),
     };
-    namenode.propose(body).await?;
+    namenode.propose(command).await?;
     if scope.is_confined() { access::send_key(namenode, id).await } else { Ok(()) }
 }
 
@@ -169,11 +169,11 @@ fn warning(holder: PeerIdentity, expires: Option<Timestamp>) -> Option<Expiring>
 
 pub async fn revoke(namenode: &Namenode, id: NodeId) -> Result<(), WireError> {
     namenode.leading()?;
-    if namenode.consensus.standing().members.contains_key(&id.0) {
+    if namenode.consensus.raft_status().members.contains_key(&id.0) {
         let text = format!("namenode {id} is a member of the group; remove it with `dfs namenode remove` first");
         return Err(WireError::new(ErrorKind::InvalidArgument, text));
     }
-    namenode.propose(Body::RevokeKey { client: id }).await?;
+    namenode.propose(Command::RevokeKey { client: id }).await?;
     info!(target: "audit", client = %id, "certificate revoked");
     namenode.end_sessions_of_refused_keys()?;
     namenode.follow_revocations()?;
@@ -192,7 +192,7 @@ pub async fn revoke_again(namenode: &Namenode, mut ids: Vec<NodeId>) -> Result<(
     if !namenode.in_safe_mode() {
         return Ok(());
     }
-    let (revoked, members) = (namenode.read(rows::revoked)?, namenode.consensus.standing().members);
+    let (revoked, members) = (namenode.read(rows::revoked)?, namenode.consensus.raft_status().members);
     // The restored group can have a member that the lost cluster had replaced.
     ids.retain(|id| revoked.binary_search(id).is_err() && !members.contains_key(&id.0));
     for id in ids.into_iter().take(REVOKED_KEYS_MAX.saturating_sub(revoked.len())) {
@@ -204,7 +204,7 @@ pub async fn revoke_again(namenode: &Namenode, mut ids: Vec<NodeId>) -> Result<(
 /// Replaces the secret that signs chunk capabilities.
 pub async fn rotate(namenode: &Namenode) -> Result<(), WireError> {
     let number = namenode.read(ChunkKeys::read)?.next_number();
-    namenode.propose(Body::RotateChunkKey { key: CapabilityKey { number, secret: rand::random() } }).await?;
+    namenode.propose(Command::RotateChunkKey { key: CapabilityKey { number, secret: rand::random() } }).await?;
     info!(target: "audit", number, "capability secret rotated");
     Ok(())
 }

@@ -85,7 +85,7 @@ async fn collect_reports(
             let lasting = LockReport { host: old.host.clone(), own: old.own.clone(), ..LockReport::default() };
             reports.insert(session, Arc::new(lasting));
         }
-        awaited.extend(namenode.watches.inquire(session, Inquiry::Locks { only }).then_some(session));
+        awaited.extend(namenode.cache_registry.inquire(session, Inquiry::Locks { only }).then_some(session));
     }
     while !awaited.is_empty() && asked.elapsed() < PATIENCE {
         sleep(POLL).await;

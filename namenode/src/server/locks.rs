@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::machine::private::{self, Touched};
+use dfs_meta::machine::delegated::{self, Touched};
 use dfs_meta::state::locks::Holder;
 use dfs_meta::state::rows;
 use dfs_proto::limits::LOCK_WAIT_MAX_MS;
@@ -47,7 +47,7 @@ pub async fn wait(
         // Register first, so that no notification is missed between the check and the wait.
         changed.as_mut().enable();
         let touched = Touched { locks: vec![inode], ..Touched::default() };
-        let delegated = namenode.read(|view| private::in_the_way(view, session, &touched))?;
+        let delegated = namenode.read(|view| delegated::in_the_way(view, session, &touched))?;
         let mut recheck = leader::RENEWAL;
         if delegated.is_empty() {
             match namenode.read(|view| waits.judge(inode, holder, &claim, &|inode| rows::locks(view, inode)))? {

@@ -23,18 +23,18 @@ impl Server {
         id: Option<TraceId>,
     ) -> Result<ServiceReply, WireError> {
         upgrade::admit(&self.namenode, connection, &request)?;
-        let MetaRequest::LookupAndOpen { session, life, caller, parent, name } = request else {
+        let MetaRequest::LookupAndOpen { session, cache_stream, caller, parent, name } = request else {
             return Err(wrong_handler());
         };
         let query = Query::Lookup { parent, name };
-        let lookup = MetaRequest::WatchedQuery { session, caller: caller.clone(), query, life };
+        let lookup = MetaRequest::CachingQuery { session, caller: caller.clone(), query, cache_stream };
         let envelope = Envelope { qualifier: None, accepts_partial_lease: true };
         let Reply::Partial(lookup) = self.answer(connection, send, lookup, envelope, id).await? else {
             return Err(wrong_handler());
         };
         let opened = match &lookup.reply {
             // Without a lease the client could not keep the open.
-            MetaReply::Watched { answer: Ok(Answer::Attr(attr)), valid_ms: 1.. } if accesses::is_file(attr) => {
+            MetaReply::CacheableAnswer { answer: Ok(Answer::Attr(attr)), valid_ms: 1.. } if accesses::is_file(attr) => {
                 let query = Query::Open { inode: attr.inode, read: true, write: false };
                 self.try_open(connection, send, MetaRequest::Query { session, caller, query }).await
             }

@@ -1,6 +1,6 @@
 //! Records the mounts that have lost changes, or whose sessions end with pending ones. `CONSISTENCY.md`, section 6.6.
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::machine::history::mounts::{Buffering, buffering};
 use dfs_meta::machine::losses::{LossCommand, MountSession, row_of_mount};
 use dfs_meta::state::rows;
@@ -21,7 +21,7 @@ async fn change(namenode: &Namenode, command: LossCommand) -> Result<(), WireErr
     let mut after = before.clone();
     command.change(&mut after);
     if after != before {
-        namenode.propose(Body::Losses(command)).await?;
+        namenode.propose(Command::Losses(command)).await?;
     }
     Ok(())
 }

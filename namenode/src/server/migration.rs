@@ -54,10 +54,12 @@ pub async fn answer(
             return Ok(MigrationReply::Copies(found));
         }
         MigrationRequest::ListMounts(top) => {
-            let (me, watchers) = (namenode.clone(), namenode.watches.watchers(top));
-            let in_use = move |session: SessionId, limit: usize| match watchers.contains(&session) {
+            let (me, caching_sessions) = (namenode.clone(), namenode.cache_registry.caching_sessions(top));
+            let in_use = move |session: SessionId, limit: usize| match caching_sessions.contains(&session) {
                 true => vec![top],
-                false => [me.opens.sample(session, limit.div_ceil(2)), me.watches.sample(session, limit / 2)].concat(),
+                false => {
+                    [me.opens.sample(session, limit.div_ceil(2)), me.cache_registry.sample(session, limit / 2)].concat()
+                }
             };
             let found = namenode.read_long(move |view| survey::mounts_in(view, top, in_use));
             return found.await.map(MigrationReply::Mounts);
@@ -74,7 +76,7 @@ pub async fn answer(
         MigrationRequest::ReportReaders { session, version, inodes } => {
             heard(namenode, key, session).await?;
             if version.term == term {
-                namenode.opens.note_readers(session, &inodes, version.number);
+                namenode.opens.record_readers(session, &inodes, version.number);
             }
             return Ok(MigrationReply::Done);
         }
@@ -140,7 +142,7 @@ async fn switch(namenode: &Arc<Namenode>, request: Switch) -> Result<(), WireErr
     Box::pin(super::groups::access::send_promptly(namenode, junction.group())).await;
     drop(switching);
     transactions::try_finish(&[participant]).await;
-    namenode.watches.all_settled().await;
+    namenode.cache_registry.all_settled().await;
     Ok(())
 }
 
@@ -161,9 +163,9 @@ async fn require_no_writer(namenode: &Arc<Namenode>, top: InodeId) -> Result<(),
         writer = Some(namenode.read(|view| writers::describe(view, *first, "is open in"))?);
     }
     open.into_iter().for_each(|(inode, session)| by_session.entry(session).or_default().push(inode));
-    namenode.watches.ask_to_close(&by_session).await;
+    namenode.cache_registry.ask_to_close(&by_session).await;
     for session in by_session.keys() {
-        namenode.watches.inquire(*session, Inquiry::Readers);
+        namenode.cache_registry.inquire(*session, Inquiry::Readers);
     }
     writer.map_or(Ok(()), |writer| Err(WireError::new(ErrorKind::WouldBlock, writer)))
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dfs_meta::inspect::moves::MoveCount;
 use dfs_meta::state::rows;
-use dfs_meta::{Body, Command, View};
+use dfs_meta::{Command, StampedCommand, View};
 use dfs_proto::msg::meta::Op;
 use dfs_proto::{Caller, ErrorKind, RequestId, WireError};
 use parking_lot::Mutex;
@@ -93,9 +93,9 @@ pub async fn admit(
 /// Returns any other refusal first, so that a caller without permission neither starts a long count nor learns a size.
 async fn require_permitted(namenode: &Arc<Namenode>, id: RequestId, caller: &Caller, op: &Op) -> Result<(), WireError> {
     namenode.read_barrier().await?;
-    let body = Body::Client { id, acked_below: 0, caller: caller.clone(), op: op.clone(), placement: Vec::new() };
-    let command = Command { now: namenode.consensus.now(), body };
-    let applied = namenode.read_long(move |view| dfs_meta::apply(view, &[command])).await?;
+    let command = Command::Client { id, acked_below: 0, caller: caller.clone(), op: op.clone(), placement: Vec::new() };
+    let stamped = StampedCommand { now: namenode.consensus.now(), command };
+    let applied = namenode.read_long(move |view| dfs_meta::apply(view, &[stamped])).await?;
     applied.outcomes.into_iter().try_for_each(|outcome| outcome.map(drop))
 }
 

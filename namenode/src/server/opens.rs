@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_meta::inspect::query::{self, needs_grace, reserved_by};
+use dfs_meta::machine::delegated::{self, Touched};
 use dfs_meta::machine::domain::DomainCommand;
-use dfs_meta::machine::private::{self, Touched};
 use dfs_meta::state::rows::heirs::heir;
 use dfs_meta::state::rows::{self, UNDECIDED, grown};
-use dfs_meta::{Body, HolderChange, TAKEN_APART_MAX};
+use dfs_meta::{Command, HolderChange, TAKEN_APART_MAX};
 use dfs_proto::msg::meta::{MetaReply, Op};
 use dfs_proto::{ErrorKind, InodeId, NodeId, SessionId, WireError};
 
@@ -61,7 +61,7 @@ async fn uncharge(namenode: &Namenode) -> Result<bool, WireError> {
     if inodes.is_empty() {
         return Ok(false);
     }
-    namenode.propose(Body::Domain(DomainCommand::Uncharge { inodes })).await.map(|_| true)
+    namenode.propose(Command::Domain(DomainCommand::Uncharge { inodes })).await.map(|_| true)
 }
 
 /// Starts a grace period for the file that an operation replaces, if it needs one. The command must then hold the file for
@@ -124,7 +124,10 @@ pub async fn opened(namenode: &Arc<Namenode>, session: SessionId, inode: InodeId
     // The file may have been delegated in the meantime, and the holder's changes do not keep it for other sessions.
     let (mut recall, touched) = (Recall::new(namenode), Touched { inodes: vec![inode], ..Touched::default() });
     let held_by_others = |view: &dyn dfs_meta::View| {
-        Ok(private::in_the_way(view, session, &touched)?.into_iter().filter(|(_, holder)| *holder != session).collect())
+        Ok(delegated::in_the_way(view, session, &touched)?
+            .into_iter()
+            .filter(|(_, holder)| *holder != session)
+            .collect())
     };
     while !recall.shared(held_by_others).await? {}
     let held = namenode.read(|view| query::is_kept(view, inode, session))?;
@@ -197,7 +200,7 @@ pub async fn settle(namenode: &Arc<Namenode>) -> Result<bool, WireError> {
         changes.push(HolderChange { inode, leave: vec![UNDECIDED], join });
     }
     let kept: Kept = Box::new(guards);
-    namenode.propose_keeping(Body::Holders { changes }, Some(kept)).await?;
+    namenode.propose_keeping(Command::Holders { changes }, Some(kept)).await?;
     Ok(true)
 }
 
@@ -217,7 +220,7 @@ pub async fn release_before_end(
         let join = Vec::from_iter(namenode.read(|view| heir(view, session))?);
         let changes = page.iter().map(|&inode| HolderChange { inode, leave: vec![session], join: join.clone() });
         let changes = changes.collect();
-        namenode.propose(Body::Holders { changes }).await?;
+        namenode.propose(Command::Holders { changes }).await?;
     }
     Ok(())
 }
@@ -237,6 +240,6 @@ async fn let_go(namenode: &Namenode, leaving: Vec<Leaving>) -> Result<(), WireEr
         |leaving: &Leaving| HolderChange { inode: leaving.inode, leave: vec![leaving.session], join: Vec::new() };
     let changes = leaving.iter().map(change).collect();
     let kept: Kept = Box::new(leaving);
-    namenode.propose_keeping(Body::Holders { changes }, Some(kept)).await?;
+    namenode.propose_keeping(Command::Holders { changes }, Some(kept)).await?;
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::inspect::query::owners::{self, Selection};
 use dfs_meta::machine::domain::owner_limits;
 use dfs_proto::msg::owners::{OwnerChange, OwnerReply, OwnerRequest};
@@ -45,6 +45,6 @@ async fn propose(namenode: &Arc<Namenode>, directory: InodeId, change: OwnerChan
         let text = format!("{path:?} already counts by owner, and such directories cannot be nested");
         return Err(WireError::new(ErrorKind::InvalidArgument, text));
     }
-    super::policy::change(namenode, directory, counts, Body::OwnerQuota { directory, change }).await?;
+    super::policy::change(namenode, directory, counts, Command::OwnerQuota { directory, change }).await?;
     Ok(OwnerReply::Done)
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use dfs_meta::inspect::health::Known;
 use dfs_meta::machine::classes::ClassCommand;
 use dfs_meta::state::rows::{self, LabelsRow, PendingRow, RuleHistoryRow};
-use dfs_meta::{Body, Fault, View};
+use dfs_meta::{Command, Fault, View};
 use dfs_planner::erasure::Siblings;
 use dfs_planner::placement::{self, Wanted};
 use dfs_planner::repair::{ChunkView, ClassJudge, NodeView, Placing, Policy};
@@ -78,7 +78,7 @@ pub fn place(namenode: &Namenode, op: &Op, from: IpAddr) -> Result<Vec<Vec<NodeI
     let avoid =
         [avoid.clone(), missed, namenode.nodes.scanning(), namenode.nodes.slow(&roster.ids, Instant::now())].concat();
     let wanted = Wanted { avoid: &avoid, near: &near, ..Wanted::chunk(usize::from(*replication)) };
-    let mut nodes = namenode.nodes.for_placement(&roster.ids, &roster.duties, Instant::now());
+    let mut nodes = namenode.nodes.for_placement(&roster.ids, &roster.admin_states, Instant::now());
     (0..u64::from(*count))
         .map(|number| {
             let chunk = ChunkId(first.0 + number);
@@ -115,7 +115,7 @@ pub async fn labels_came(namenode: &Namenode, node: NodeId, labels: Vec<VolumeLa
     }
     let known = namenode.read(|view| rows::get(view, &LabelsRow::key(node)))?;
     if known.map_or_else(Vec::new, |row| row.0) != labels {
-        namenode.propose(Body::Classes(ClassCommand::Label { node, labels })).await?;
+        namenode.propose(Command::Classes(ClassCommand::Label { node, labels })).await?;
         namenode.term.placer.forget_node(node);
         info!(%node, "the storage classes of a datanode changed");
     }
@@ -181,10 +181,10 @@ fn classes(namenode: &Namenode, view: &dyn View) -> Result<Vec<ClassStatus>, Fau
         let status = ClassStatus { chunks: count.chunks, pending_chunks: count.pending, ..empty(&class) };
         classes.insert(class, status);
     }
-    let duties = rows::duties(view)?;
+    let admin_states = rows::admin_states(view)?;
     let mut volumes: BTreeMap<Class, Vec<_>> = BTreeMap::new();
     for (node, class, volume) in class_space(view, &namenode.nodes)? {
-        if namenode.liveness(node) == Liveness::Live && !duties.contains_key(&node) {
+        if namenode.liveness(node) == Liveness::Live && !admin_states.contains_key(&node) {
             volumes.entry(class).or_default().push((node, volume));
         }
     }
@@ -242,7 +242,7 @@ fn explain(namenode: &Namenode, view: &dyn View, chunks: &[ChunkId]) -> Result<V
 
 /// All datanodes as the planner sees them.
 pub fn node_views(namenode: &Namenode, view: &dyn View) -> Result<Vec<NodeView>, Fault> {
-    Ok(namenode.nodes.for_repair(&namenode.datanodes(view)?, &rows::duties(view)?, Instant::now()))
+    Ok(namenode.nodes.for_repair(&namenode.datanodes(view)?, &rows::admin_states(view)?, Instant::now()))
 }
 
 /// The sealed ones of these chunks, with their copies in flight and their places.
@@ -256,12 +256,12 @@ pub fn load_chunks(
     for id in ids {
         chunks.extend(ChunkView::load(view, id)?);
     }
-    let board = &namenode.term.board;
+    let repair_state = &namenode.term.repair_state;
     let live = |node| namenode.liveness(node) == Liveness::Live;
-    let known = Known { live: &live, bad: &|chunk, node| board.is_bad(chunk, node) };
+    let known = Known { live: &live, bad: &|chunk, node| repair_state.is_bad(chunk, node) };
     for chunk in &mut chunks {
-        board.annotate(chunk);
-        chunk.stripe = Siblings::load(view, chunk.chunk, known, &|member| board.arriving(member))?;
+        repair_state.annotate(chunk);
+        chunk.stripe = Siblings::load(view, chunk.chunk, known, &|member| repair_state.arriving(member))?;
     }
     namenode.term.placer.annotate(view, nodes, &mut chunks)?;
     Ok(chunks)

@@ -7,8 +7,8 @@ use dfs_meta::inspect::query::domains;
 use dfs_meta::machine::domain::{self, DomainCommand};
 use dfs_meta::machine::{junctions, stripes};
 use dfs_meta::state::rows;
-use dfs_meta::{Body, View};
-use dfs_proto::msg::admin::{AdminReply, Duty};
+use dfs_meta::{Command, View};
+use dfs_proto::msg::admin::{AdminReply, AdminState};
 use dfs_proto::msg::policy::{Coding, Policy, PolicyRequest};
 use dfs_proto::{ErrorKind, InodeId, WireError};
 use futures::future::try_join_all;
@@ -29,10 +29,10 @@ pub async fn answer(namenode: &Arc<Namenode>, request: PolicyRequest) -> Result<
     namenode.read_barrier().await?;
     match request {
         PolicyRequest::List { from } => {
-            namenode.read_long(move |view| domains::list(view, from)).await.map(AdminReply::Governed)
+            namenode.read_long(move |view| domains::list(view, from)).await.map(AdminReply::QuotaDomain)
         }
         PolicyRequest::SetQuota { directory, quota } => {
-            change(namenode, directory, quota.is_set(), Body::Domain(DomainCommand::SetQuota { directory, quota }))
+            change(namenode, directory, quota.is_set(), Command::Domain(DomainCommand::SetQuota { directory, quota }))
                 .await
         }
         PolicyRequest::SetPolicy { directory, policy } => {
@@ -47,7 +47,8 @@ pub async fn answer(namenode: &Arc<Namenode>, request: PolicyRequest) -> Result<
 async fn set_policy(namenode: &Arc<Namenode>, directory: InodeId, policy: Policy) -> Result<AdminReply, WireError> {
     let below = namenode.read_long(move |view| junctions::below(view, directory)).await?;
     let groups = Participant::of_junctions(namenode, &below).await?;
-    change(namenode, directory, policy.is_set(), Body::Domain(DomainCommand::SetPolicy { directory, policy })).await?;
+    change(namenode, directory, policy.is_set(), Command::Domain(DomainCommand::SetPolicy { directory, policy }))
+        .await?;
     let sent = try_join_all(groups.iter().map(Participant::send_policies)).await;
     sent.map(|_| AdminReply::Done).map_err(spread::not_in_force)
 }
@@ -56,10 +57,10 @@ pub async fn change(
     namenode: &Arc<Namenode>,
     directory: InodeId,
     is_set: bool,
-    command: Body,
+    command: Command,
 ) -> Result<AdminReply, WireError> {
     super::safe_mode::require_off(namenode)?;
-    namenode.read(|view| domain::check_governable(view, directory))??;
+    namenode.read(|view| domain::check_can_be_domain(view, directory))??;
     if is_set {
         enable(namenode).await?;
     }
@@ -70,12 +71,12 @@ pub async fn change(
 /// Before the cluster's first quota or policy, waits until the other clients have renewed their leases and so know that
 /// they must ask for allowances.
 pub(super) async fn enable(namenode: &Arc<Namenode>) -> Result<(), WireError> {
-    if namenode.read(rows::governed)?.is_none() {
-        namenode.propose(Body::Domain(DomainCommand::Enable)).await?;
+    if namenode.read(rows::quota_domains)?.is_none() {
+        namenode.propose(Command::Domain(DomainCommand::Enable)).await?;
     }
     let now_ms = namenode.consensus.now().as_millis();
     let wait_ms = namenode.read_long(move |view: &dyn View| {
-        let (Some(row), Some(config)) = (rows::governed(view)?, rows::config(view)?) else { return Ok(0) };
+        let (Some(row), Some(config)) = (rows::quota_domains(view)?, rows::config(view)?) else { return Ok(0) };
         let renewal_ms = ((config.lease_ms / 3) as i64 + RENEWAL_MARGIN_MS).min(ENABLE_WAIT_MAX_MS);
         let left_ms = (row.since.as_millis() + renewal_ms - now_ms).clamp(0, renewal_ms);
         // One of the sessions is the caller's.
@@ -93,9 +94,12 @@ async fn require_feasible(namenode: &Namenode, policy: &Policy) -> Result<(), Wi
         return Ok(());
     }
     super::admin::datanodes_are_known(namenode).await?;
-    let (mut datanodes, duties) = namenode.read(|view| Ok((namenode.datanodes(view)?, rows::duties(view)?)))?;
-    datanodes.retain(|node| duties.get(node).is_none_or(|duty| matches!(duty, Duty::Maintenance { .. })));
-    let nodes = namenode.nodes.for_placement(&datanodes, &duties, Instant::now());
+    let (mut datanodes, admin_states) =
+        namenode.read(|view| Ok((namenode.datanodes(view)?, rows::admin_states(view)?)))?;
+    datanodes.retain(|node| {
+        admin_states.get(node).is_none_or(|admin_state| matches!(admin_state, AdminState::Maintenance { .. }))
+    });
+    let nodes = namenode.nodes.for_placement(&datanodes, &admin_states, Instant::now());
     let refuse = |reason: String| Err(WireError::new(ErrorKind::InvalidArgument, reason));
     if let Some(copies) = policy.replication.filter(|copies| usize::from(*copies) > nodes.len()) {
         return refuse(format!("replication {copies} needs {copies} datanodes, but {} are in service", nodes.len()));

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::inspect::history::protection;
 use dfs_meta::machine::history::protection::{Protect, files};
 use dfs_meta::state::rows;
@@ -35,7 +35,7 @@ pub async fn answer(
         safe_mode::require_off(namenode)?;
         let is_admin = peer.role == Role::Admin;
         let command = Protect { key, is_admin, caller: caller.clone(), agreed, change: change.clone() };
-        let command = Body::Protect(command);
+        let command = Command::Protect(command);
         match change {
             ProtectionChange::File { file, change } if change.protects() => {
                 protect_file(namenode, *file, is_admin, command).await?
@@ -52,7 +52,12 @@ pub async fn answer(
 }
 
 /// Only an administrator can protect a file that may have writers.
-async fn protect_file(namenode: &Arc<Namenode>, file: InodeId, is_admin: bool, command: Body) -> Result<(), WireError> {
+async fn protect_file(
+    namenode: &Arc<Namenode>,
+    file: InodeId,
+    is_admin: bool,
+    command: Command,
+) -> Result<(), WireError> {
     let mut recall = Recall::new(namenode);
     loop {
         let mut closed = None;
@@ -62,7 +67,7 @@ async fn protect_file(namenode: &Arc<Namenode>, file: InodeId, is_admin: bool, c
             closed = Some(await_closed(namenode, file).await?);
         }
         match namenode.propose_keeping(command.clone(), closed).await {
-            Err(error) if error.kind == ErrorKind::Private => {}
+            Err(error) if error.kind == ErrorKind::Delegated => {}
             outcome => return outcome.map(drop),
         }
         while !recall.shared(|view| files::delegations(view, file)).await? {}
@@ -76,7 +81,7 @@ async fn await_closed(namenode: &Arc<Namenode>, file: InodeId) -> Result<Kept, W
     }
     let end = Instant::now() + CLOSE_WAIT;
     loop {
-        namenode.watches.ask_to_close(&namenode.opens.of_others(rows::RECLAIM_QUEUE, [file])).await;
+        namenode.cache_registry.ask_to_close(&namenode.opens.of_others(rows::RECLAIM_QUEUE, [file])).await;
         let (guard, holders) = namenode.opens.settle(file);
         let Some(session) = holders.first() else { return Ok(Box::new(guard)) };
         drop(guard);

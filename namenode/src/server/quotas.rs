@@ -7,7 +7,7 @@ use dfs_meta::machine::domain::settings::RestoreSettings;
 use dfs_meta::machine::domain::snapshots::retains_overwrites;
 use dfs_meta::machine::history::keys::OrphanedKeys;
 use dfs_meta::machine::scope;
-use dfs_meta::{Body, View};
+use dfs_meta::{Command, View};
 use dfs_proto::msg::calls::ServiceReply;
 use dfs_proto::msg::quotas::{QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
 use dfs_proto::{Caller, ErrorKind, InodeId, PeerIdentity, Role, SessionId, WireError};
@@ -81,12 +81,12 @@ async fn restore_settings(namenode: &Arc<Namenode>, commands: Vec<RestoreSetting
         incomplete.extend((plan.is_incomplete || lacks_keys).then_some(target));
         if let Some((true, keys)) = keys {
             safe_mode::require_off(namenode)?;
-            namenode.propose(Body::RestoreKeys(keys)).await?;
+            namenode.propose(Command::RestoreKeys(keys)).await?;
             has_moved_keys = true;
         }
         if plan.changes_target() {
             safe_mode::require_off(namenode)?;
-            delegations::propose_recalling(namenode, target, Body::RestoreSettings(command)).await?;
+            delegations::propose_recalling(namenode, target, Command::RestoreSettings(command)).await?;
         }
     }
     if has_moved_keys {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::state::rows;
 use dfs_meta::state::rows::rates::rate_limits;
 use dfs_proto::msg::groups::GroupId;
@@ -30,7 +30,7 @@ pub async fn answer(
     Ok(match request {
         RateRequest::Change(change) => {
             let consumer = change.consumer;
-            namenode.propose(Body::RateLimit(change)).await?;
+            namenode.propose(Command::RateLimit(change)).await?;
             rates.lock().limit_changed(consumer);
             RateReply::Limits(namenode.read(rate_limits)?)
         }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dfs_proto::msg::admin::Duty;
+use dfs_proto::msg::admin::AdminState;
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::msg::reachability::{
     DOUBTS_MAX, OTHER_ADDRESSES_MAX, PathProblem, PathReply, PathReport, PathRequest, RELAYED_MAX, RESULTS_MAX,
@@ -57,7 +57,7 @@ async fn reported(namenode: &Namenode, node: NodeId, report: PathReport) -> Resu
     let (at, began) = (ReplicaAt { node, addr: report.addr }, Instant::now());
     // The heartbeat that follows decides whether a new process may replace a running one.
     if namenode.nodes.runs_other_process(node, report.boot, began)
-        || matches!(namenode.roster()?.duties.get(&node), Some(Duty::Removed { .. }))
+        || matches!(namenode.roster()?.admin_states.get(&node), Some(AdminState::Removed { .. }))
     {
         return Ok(PathReply::Done);
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::machine::ops::rotation::RotationCommand;
 use dfs_meta::state::rows::rotation::{self, CertificateRow, RootsRow};
 use dfs_proto::msg::keys::Renewal;
@@ -42,7 +42,7 @@ pub async fn note(namenode: &Namenode, id: NodeId, has: Generations) -> Result<(
     namenode.term.check_ins.note(id, has, Instant::now());
     if has > Generations::FIRST
         && has > namenode.read(|view| rotation::report(view, id))?
-        && let Err(error) = namenode.propose(Body::Rotation(RotationCommand::Report(id, has))).await
+        && let Err(error) = namenode.propose(Command::Rotation(RotationCommand::Report(id, has))).await
     {
         debug!(%error, "cannot record a holder's authorities; it will report them again");
     }
@@ -67,7 +67,7 @@ pub async fn publish_roots(namenode: &Namenode, bundle: RootBundle) -> Result<()
     if span.0 != span.1 {
         super::groups::access::require_leaders(namenode, None).await?;
     }
-    namenode.propose(Body::Rotation(RotationCommand::Roots(RootsRow { span, bundle }))).await?;
+    namenode.propose(Command::Rotation(RotationCommand::Roots(RootsRow { span, bundle }))).await?;
     info!(target: "audit", oldest = span.0, newest = span.1, "root certificates published");
     Ok(())
 }
@@ -82,15 +82,15 @@ pub async fn adopt_roots(namenode: &Namenode, bundle: RootBundle) -> Result<(), 
 }
 
 pub async fn publish_certificate(namenode: &Namenode, renewal: Renewal) -> Result<(), WireError> {
-    let body = match validity(&renewal.pem).filter(|validity| validity.issuer > FIRST_GENERATION) {
-        None => Body::PublishCertificate(renewal),
+    let command = match validity(&renewal.pem).filter(|validity| validity.issuer > FIRST_GENERATION) {
+        None => Command::PublishCertificate(renewal),
         Some(validity) if namenode.process.credentials.tls.was_issued(&renewal.pem, renewal.id) => {
-            Body::Rotation(RotationCommand::Certificate(renewal.id, CertificateRow { validity, pem: renewal.pem }))
+            Command::Rotation(RotationCommand::Certificate(renewal.id, CertificateRow { validity, pem: renewal.pem }))
         }
         Some(_) => {
             let text = format!("no authority that the leader trusts has issued this certificate to {}", renewal.id);
             return Err(WireError::new(ErrorKind::InvalidArgument, text));
         }
     };
-    namenode.propose(body).await.map(drop)
+    namenode.propose(command).await.map(drop)
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::machine::backup::{self, BackupCommand, Finding, counter};
 use dfs_meta::machine::effects::Effects;
 use dfs_meta::state::rows::{self, ChunkRow};
@@ -60,11 +60,11 @@ fn replicas_show_restore(namenode: &Namenode, next_chunk: ChunkId) -> Result<boo
 
 /// For a replica that the chunk's row counts.
 fn has_replica(namenode: &Namenode, chunk: ChunkId, node: NodeId) -> bool {
-    namenode.term.reports.has_reported(node) && !namenode.term.board.is_bad(chunk, node)
+    namenode.term.reports.has_reported(node) && !namenode.term.repair_state.is_bad(chunk, node)
 }
 
 /// Notes the open replicas of a heartbeat, which no digest covers.
-pub fn note_open(namenode: &Namenode, open: &[ReplicaReport]) -> Result<(), WireError> {
+pub fn record_open(namenode: &Namenode, open: &[ReplicaReport]) -> Result<(), WireError> {
     for replica in open {
         let row = namenode.read(|view| rows::chunk(view, replica.chunk))?;
         namenode.term.traces.lock().note(row.as_ref(), replica);
@@ -100,7 +100,7 @@ pub async fn remove_incomplete_backups(namenode: &Arc<Namenode>) -> Result<(), W
     }
     for pin in incomplete {
         warn!(name = ?pin.name, "removing an older backup, because the datanodes no longer have all its data");
-        namenode.propose(Body::Backup(BackupCommand::Unpin { name: pin.name, only_incomplete: false })).await?;
+        namenode.propose(Command::Backup(BackupCommand::Unpin { name: pin.name, only_incomplete: false })).await?;
     }
     crate::workers::backups::release(namenode, Some(ChunkId(0))).await
 }
@@ -163,36 +163,36 @@ async fn correct(
     let command = match replica.map(|replica| (backup::judge(&row, node, &replica), replica)) {
         Some((Finding::Nothing, replica)) => {
             // Other replicas that return are verified once they are sealed, but safe mode seals none.
-            if !replica.sealed && replica.len >= len && namenode.term.board.is_bad(chunk, node) {
+            if !replica.sealed && replica.len >= len && namenode.term.repair_state.is_bad(chunk, node) {
                 ask_to_verify(namenode, vec![(node, chunk, epoch)]);
             }
             return Ok(());
         }
-        Some((Finding::Adopt, _)) => Body::AddReplica { chunk, epoch, len, node },
+        Some((Finding::Adopt, _)) => Command::AddReplica { chunk, epoch, len, node },
         Some((Finding::Shortened, ReplicaReport { epoch, len, .. })) => {
             warn!(%chunk, len, "data lost: the chunk was truncated after the backup");
-            Body::Backup(BackupCommand::Shorten { chunk, epoch, len })
+            Command::Backup(BackupCommand::Shorten { chunk, epoch, len })
         }
         // A short replica may be all that is left, so it stays in the row.
         Some((Finding::Short, _)) => {
-            namenode.term.board.found_bad(chunk, node, epoch, None);
+            namenode.term.repair_state.found_bad(chunk, node, epoch, None);
             return Ok(());
         }
         None if row.replicas.len() == 1 => {
-            namenode.term.board.found_bad(chunk, node, epoch, None);
+            namenode.term.repair_state.found_bad(chunk, node, epoch, None);
             return Ok(());
         }
-        None => Body::DropReplica { chunk, epoch, node },
+        None => Command::DropReplica { chunk, epoch, node },
     };
     match namenode.propose(command).await {
         Err(error) if error.kind.retryable() => Err(error),
         // Another datanode's report has left this one as the last replica, which is never dropped.
         Err(_) if replica.is_none() => {
-            namenode.term.board.found_bad(chunk, node, epoch, None);
+            namenode.term.repair_state.found_bad(chunk, node, epoch, None);
             Ok(())
         }
         Ok(_) if replica.is_none() => {
-            namenode.term.board.dropped(chunk, node);
+            namenode.term.repair_state.dropped(chunk, node);
             Ok(())
         }
         // A refusal means that the row has changed. The shard still differs, so it is reported again.
@@ -207,7 +207,7 @@ mod tests {
     #[test]
     fn a_client_can_answer_a_recall_in_safe_mode() {
         assert!(Effects::of(&Op::Return { inodes: Vec::new() }).is_for_readers);
-        assert!(Effects::of(&Op::Share { inodes: Vec::new() }).is_for_readers);
+        assert!(Effects::of(&Op::Undelegate { inodes: Vec::new() }).is_for_readers);
         assert!(!Effects::of(&Op::Reserve { count: 1 }).is_for_readers);
     }
 

@@ -1,7 +1,7 @@
 //! Creates the secrets that only namenodes know, and verifies signatures for the datanodes. `PROTOCOL.md`, "Capabilities
 //! of restricted keys".
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::machine::chunk_keys::ChunkKeys;
 use dfs_meta::machine::secrets::{due_separation, key_for};
 use dfs_proto::msg::stripes::StripeTicket;
@@ -13,7 +13,7 @@ use crate::namenode::Namenode;
 /// Sets a new grant secret if a datanode or a revoked namenode knows the present one.
 pub async fn separate(namenode: &Namenode) -> Result<(), WireError> {
     let Some(key) = namenode.read(|view| due_separation(view, rand::random))? else { return Ok(()) };
-    match namenode.propose(Body::SeparateSecrets(key)).await {
+    match namenode.propose(Command::SeparateSecrets(key)).await {
         Ok(_) => info!(target: "audit", "grant secret replaced"),
         // Another task has replaced it.
         Err(_) if namenode.read(|view| due_separation(view, || [0; 32]))?.is_none() => namenode.leading().map(drop)?,

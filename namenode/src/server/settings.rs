@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::state::rows::{self, SettingRow};
 use dfs_proto::msg::admin::AdminReply;
 use dfs_proto::settings::Setting;
@@ -24,7 +24,7 @@ pub async fn list(namenode: &Namenode) -> Result<AdminReply, WireError> {
 
 pub async fn set(namenode: &Arc<Namenode>, setting: Setting, value: u64) -> Result<AdminReply, WireError> {
     namenode.leading()?;
-    namenode.propose(Body::SetSetting { setting, value }).await?;
+    namenode.propose(Command::SetSetting { setting, value }).await?;
     info!(target: "audit", key = setting.key(), value = setting.format(value), "cluster setting changed");
     if (setting, value) == (Setting::DirectoryDelegations, 0) {
         super::delegations::recall_all(namenode).await?;
@@ -45,7 +45,7 @@ pub async fn turn_on(namenode: &Namenode) -> Result<(), WireError> {
     for &setting in Setting::ALL.iter().filter(|_| namenode.group().is_first()) {
         let stored = namenode.read(|view| rows::get(view, &SettingRow::key(setting)))?;
         if let Some(value) = setting.value_after_upgrade(stored.map(|SettingRow(value)| value)) {
-            namenode.propose(Body::SetSetting { setting, value }).await?;
+            namenode.propose(Command::SetSetting { setting, value }).await?;
         }
     }
     Ok(())

@@ -7,10 +7,10 @@ use dfs_meta::machine::history::Flush;
 use dfs_meta::machine::history::mounts::{self, Buffering};
 use dfs_meta::machine::junctions;
 use dfs_meta::machine::ops::snapshot;
-use dfs_meta::machine::past::coverage;
+use dfs_meta::machine::pre_images::coverage;
 use dfs_meta::state::rows;
 use dfs_meta::state::rows::session_journals::open_journal;
-use dfs_meta::{Body, Fault, View};
+use dfs_meta::{Command, Fault, View};
 use dfs_proto::msg::admin::{AdminReply, SnapshotInfo, Snapshots};
 use dfs_proto::{ErrorKind, InodeId, Name, SessionId, SnapshotId, WireError};
 use tracing::info;
@@ -31,7 +31,7 @@ pub async fn take(namenode: &Arc<Namenode>, name: Name, mark: u64) -> Result<Adm
     if namenode.read(taken)?.is_none() {
         let (me, name) = (namenode.clone(), name.clone());
         let done = tokio::spawn(async move {
-            let command = |Flush { late, anyway }| Body::TakeSnapshot { name: name.clone(), mark, late, anyway };
+            let command = |Flush { late, anyway }| Command::TakeSnapshot { name: name.clone(), mark, late, anyway };
             take_one(&me, me.snapshots.begin(), (Some(InodeId::ROOT), &name), command).await
         })
         .await;
@@ -51,10 +51,10 @@ pub async fn take_one(
     namenode: &Arc<Namenode>,
     taking: Option<Taking<'_>>,
     (directory, name): (Option<InodeId>, &Name),
-    command: impl Fn(Flush) -> Body,
+    command: impl Fn(Flush) -> Command,
 ) -> Result<(), WireError> {
     let taking = taking.ok_or_else(another_is_running)?;
-    namenode.read(coverage::tags_to_reuse)?.into_iter().for_each(|tag| end_watches(namenode, tag));
+    namenode.read(coverage::tags_to_reuse)?.into_iter().for_each(|tag| end_cache_streams(namenode, tag));
     let mut flushed = None;
     let late = loop {
         let junctions = directory.map_or(Ok(Vec::new()), |top| namenode.read(|view| junctions::below(view, top)))?;
@@ -68,7 +68,7 @@ pub async fn take_one(
         let flush = recall_journals(namenode, recall, *late).await?;
         match namenode.propose(command(flush)).await {
             // A journal had begun before, a junction has arrived, or this is the first snapshot, which changes the root.
-            Err(error) if error.kind == ErrorKind::Private => {
+            Err(error) if error.kind == ErrorKind::Delegated => {
                 super::delegations::recall_directory(&mut Recall::new(namenode), InodeId::ROOT).await?;
             }
             outcome => break outcome.map(|_| flush.late)?,
@@ -100,24 +100,24 @@ pub(super) async fn recall_journals(
 /// Makes clients drop what they cache of an earlier snapshot with the same tag.
 pub(super) fn forget_tag(namenode: &Namenode, number: SnapshotId) {
     if let Some(tag) = coverage::reused_tag(number) {
-        end_watches(namenode, tag);
+        end_cache_streams(namenode, tag);
     }
 }
 
-fn end_watches(namenode: &Namenode, reused: SnapshotId) {
-    namenode.watches.break_streams_with(|inode| inode.snapshot().is_some_and(|(tag, _)| tag == reused));
+fn end_cache_streams(namenode: &Namenode, reused: SnapshotId) {
+    namenode.cache_registry.break_streams_with(|inode| inode.snapshot().is_some_and(|(tag, _)| tag == reused));
 }
 
 /// Waits until no session has an outdated list of snapshots in its cache.
 async fn names_are_known(namenode: &Namenode) -> Result<(), WireError> {
     let directory = namenode.read(rows::snapshots_row)?.map(|row| row.directory);
-    namenode.watches.settled(&[Some(InodeId::ROOT), directory].into_iter().flatten().collect::<Vec<_>>()).await;
+    namenode.cache_registry.settled(&[Some(InodeId::ROOT), directory].into_iter().flatten().collect::<Vec<_>>()).await;
     Ok(())
 }
 
 /// Flushes all clients for a snapshot or a backup, and returns the number of those whose changes it may lack.
 pub(super) async fn flush(namenode: &Namenode, taking: &Taking<'_>) -> Result<u32, WireError> {
-    Ok(taking.store_all(&namenode.watches, || clients(namenode)).await?.len() as u32)
+    Ok(taking.store_all(&namenode.cache_registry, || clients(namenode)).await?.len() as u32)
 }
 
 /// The sessions that can write, each with whether a flush waits for it even without a watch stream.
@@ -153,7 +153,7 @@ pub(super) fn journals(view: &dyn View) -> Result<Vec<(InodeId, SessionId)>, Fau
 /// Removes a snapshot. The data that only it uses is freed a little later.
 pub async fn remove(namenode: &Namenode, name: Name) -> Result<AdminReply, WireError> {
     namenode.leading()?;
-    namenode.propose(Body::RemoveSnapshot { name: name.clone() }).await?;
+    namenode.propose(Command::RemoveSnapshot { name: name.clone() }).await?;
     names_are_known(namenode).await?;
     info!(target: "audit", %name, "snapshot removed");
     namenode.sweep_wanted.notify_one();
@@ -169,17 +169,17 @@ pub async fn list(namenode: &Namenode) -> Result<AdminReply, WireError> {
 }
 
 /// Tries a command without storing the result, so that one which is refused or repeated flushes no client.
-pub async fn would_take(namenode: &Arc<Namenode>, command: impl Fn(Flush) -> Body) -> Result<bool, WireError> {
+pub async fn would_take(namenode: &Arc<Namenode>, command: impl Fn(Flush) -> Command) -> Result<bool, WireError> {
     namenode.process.reserve.admit_growth()?;
     would_change(namenode, command(Flush { late: 0, anyway: true })).await
 }
 
-pub(super) async fn would_change(namenode: &Arc<Namenode>, body: Body) -> Result<bool, WireError> {
-    let trial = dfs_meta::Command { now: namenode.consensus.now(), body };
+pub(super) async fn would_change(namenode: &Arc<Namenode>, command: Command) -> Result<bool, WireError> {
+    let trial = dfs_meta::StampedCommand { now: namenode.consensus.now(), command };
     let mut applied = namenode.read_long(move |view| dfs_meta::apply(view, &[trial])).await?;
     match applied.outcomes.remove(0) {
         // `take_one` recalls the delegation, or starts a transaction.
-        Err(error) if error.kind == ErrorKind::Private => Ok(true),
+        Err(error) if error.kind == ErrorKind::Delegated => Ok(true),
         outcome => outcome.map(|_| !applied.changes.is_empty()),
     }
 }

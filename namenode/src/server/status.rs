@@ -5,16 +5,16 @@ use std::sync::atomic::Ordering;
 
 use dfs_meta::state::rows;
 use dfs_meta::{Fault, View};
-use dfs_planner::duty;
+use dfs_planner::admin_state;
 use dfs_proto::limits::STATUS_PAGE_DATANODES;
-use dfs_proto::msg::admin::{Counts, DatanodeStatus, Duty, Liveness, NamenodeStatus, RepairStatus, Status};
-use dfs_proto::msg::node::Pace;
+use dfs_proto::msg::admin::{AdminState, Counts, DatanodeStatus, Liveness, NamenodeStatus, RepairStatus, Status};
+use dfs_proto::msg::node::SyncLatency;
 use dfs_proto::msg::pages::StatusCursor;
 use dfs_proto::{NodeId, SessionId, WireError};
 use tokio::time::Instant;
 
 use crate::namenode::Namenode;
-use crate::raft::Standing;
+use crate::raft::RaftStatus;
 
 /// Any namenode answers from what it knows. On a follower, the parts that only the leader knows are empty.
 pub async fn status(namenode: &Arc<Namenode>) -> Result<Status, WireError> {
@@ -32,7 +32,7 @@ pub async fn page(namenode: &Arc<Namenode>, from: StatusCursor) -> Result<(Statu
 async fn collect(namenode: &Arc<Namenode>, from: StatusCursor, limit: usize) -> Result<Status, WireError> {
     let me = namenode.clone();
     let leader = namenode.known_leader().await;
-    let standing = namenode.consensus.standing();
+    let raft_status = namenode.consensus.raft_status();
     let leading = leader == Some(namenode.process.config.node) && namenode.leading().is_ok();
     let silent = namenode.sessions.silent(Instant::now());
     let (config, trash, snapshots, counts, (datanodes, removed), unattended) = namenode
@@ -47,10 +47,14 @@ async fn collect(namenode: &Arc<Namenode>, from: StatusCursor, limit: usize) -> 
     let now = Instant::now();
     let (chunks, repair, balance) = match leading {
         true => {
-            let repair = RepairStatus { unattended, ..namenode.term.board.status(now) };
+            let repair = RepairStatus { unattended, ..namenode.term.repair_state.status(now) };
             let is_live = |node| namenode.nodes.liveness(node, now) == Liveness::Live;
             let stripes = namenode.read(rows::stripe_counts)?;
-            (namenode.term.board.health(&stripes, &is_live, now), repair, namenode.term.board.balance_status(now))
+            (
+                namenode.term.repair_state.health(&stripes, &is_live, now),
+                repair,
+                namenode.term.repair_state.balance_status(now),
+            )
         }
         false => Default::default(),
     };
@@ -58,13 +62,13 @@ async fn collect(namenode: &Arc<Namenode>, from: StatusCursor, limit: usize) -> 
         cluster: config.map(|config| config.cluster),
         from: NodeId(namenode.process.config.node),
         leader: leader.map(NodeId),
-        term: standing.term,
-        namenodes: namenodes(namenode, &standing),
+        term: raft_status.term,
+        namenodes: namenodes(namenode, &raft_status),
         datanodes,
         counts,
         chunks,
         repair,
-        compaction: namenode.term.gatherings.status(),
+        compaction: namenode.term.compactions.status(),
         balance,
         trash,
         trash_is_short: namenode.trash_is_short.load(Ordering::Relaxed),
@@ -87,7 +91,7 @@ fn open_chunks(view: &dyn View, sessions: &[SessionId]) -> Result<u64, Fault> {
     Ok(open)
 }
 
-fn namenodes(namenode: &Namenode, standing: &Standing) -> Vec<NamenodeStatus> {
+fn namenodes(namenode: &Namenode, raft_status: &RaftStatus) -> Vec<NamenodeStatus> {
     let me = namenode.process.config.node;
     let one = |(id, member): (&u64, &crate::raft::Member)| {
         let own = *id == me;
@@ -96,13 +100,13 @@ fn namenodes(namenode: &Namenode, standing: &Standing) -> Vec<NamenodeStatus> {
             node: NodeId(*id),
             addr: configured.map_or(member.addr, |peer| peer.addr),
             reachable: own || namenode.consensus.reachable(*id),
-            matched_index: if own { Some(standing.last_log_index) } else { standing.matched.get(id).copied() },
-            last_log_index: if own { standing.last_log_index } else { 0 },
-            applied_index: if own { standing.applied_index } else { 0 },
-            snapshot_index: if own { standing.snapshot_index } else { 0 },
+            matched_index: if own { Some(raft_status.last_log_index) } else { raft_status.matched.get(id).copied() },
+            last_log_index: if own { raft_status.last_log_index } else { 0 },
+            applied_index: if own { raft_status.applied_index } else { 0 },
+            snapshot_index: if own { raft_status.snapshot_index } else { 0 },
         }
     };
-    standing.members.iter().map(one).collect()
+    raft_status.members.iter().map(one).collect()
 }
 
 /// The registered datanodes, and the removed ones.
@@ -113,16 +117,16 @@ fn datanodes(
     limit: usize,
 ) -> Result<(Vec<DatanodeStatus>, Vec<NodeId>), Fault> {
     let now = Instant::now();
-    let duties = rows::duties(view)?;
+    let admin_states = rows::admin_states(view)?;
     let mut found = Vec::new();
     for (node, row) in rows::datanodes(view)?.into_iter().filter(|(node, _)| from.includes(*node)).take(limit) {
         let seen = namenode.nodes.seen(node);
         let counted = namenode.state.node_digests(node)?;
-        let duty = duties.get(&node).copied().unwrap_or_default();
+        let admin_state = admin_states.get(&node).copied().unwrap_or_default();
         // Use the last counts, because a datanode may have a million replicas and a user is waiting.
-        let last = namenode.term.board.held(node);
-        let held = duty::held(view, node, last.unwrap_or_default())?;
-        let empties = matches!(duty, Duty::Decommissioning { .. } | Duty::Removing { .. });
+        let last = namenode.term.repair_state.held(node);
+        let held = admin_state::held(view, node, last.unwrap_or_default())?;
+        let empties = matches!(admin_state, AdminState::Decommissioning { .. } | AdminState::Removing { .. });
         found.push(DatanodeStatus {
             node,
             addr: row.addr,
@@ -131,15 +135,15 @@ fn datanodes(
             replicas: held.chunks,
             digest_agrees: seen.as_ref().is_some_and(|seen| seen.scanned && seen.digests == counted),
             skew_ms: seen.as_ref().map_or(0, |seen| seen.skew_ms),
-            duty,
+            admin_state,
             drain: last.filter(|_| empties).map(|_| held),
             scrub: seen.as_ref().map(|seen| seen.scrub),
-            pace: seen.as_ref().map_or_else(Pace::default, |seen| seen.pace),
+            sync_latency: seen.as_ref().map_or_else(SyncLatency::default, |seen| seen.sync_latency),
             rack: seen.as_ref().map_or_else(String::new, |seen| seen.place.rack.to_string()),
             slow: namenode.nodes.stays_slow(node, now),
             volumes: seen.map_or_else(Vec::new, |seen| seen.volumes),
         });
     }
-    let removed = duties.iter().filter(|(_, duty)| matches!(duty, Duty::Removed { .. }));
+    let removed = admin_states.iter().filter(|(_, admin_state)| matches!(admin_state, AdminState::Removed { .. }));
     Ok((found, removed.map(|(node, _)| *node).collect()))
 }

@@ -53,7 +53,7 @@ pub async fn answer(
     match request {
         StripeRequest::Status => status(namenode).map(StripeReply::Status),
         StripeRequest::AcceptLoss { remove } => {
-            Ok(StripeReply::Losses(Box::new(super::duties::accept_loss(namenode, caller, remove).await?)))
+            Ok(StripeReply::Losses(Box::new(super::admin_states::accept_loss(namenode, caller, remove).await?)))
         }
         StripeRequest::OfChunks { inode, chunks } if chunks.len() <= STRIPE_CHUNKS_MAX => {
             let only_of = is_restricted(peer.id).then_some(inode);
@@ -69,7 +69,7 @@ pub async fn answer(
 pub fn status(namenode: &Namenode) -> Result<StripeStatus, WireError> {
     let counts = namenode.read(rows::stripe_counts)?;
     let blocked = namenode.encodings.blocked.lock().clone().filter(|_| counts.due_chunks > 0);
-    Ok(StripeStatus { counts, degraded_chunks: namenode.term.board.rebuildable(), blocked })
+    Ok(StripeStatus { counts, degraded_chunks: namenode.term.repair_state.rebuildable(), blocked })
 }
 
 /// With `only_of`, leaves out the chunks that this file does not use.
@@ -88,7 +88,7 @@ pub fn describe(
         }
     }
     let live = |node| namenode.liveness(node) == Liveness::Live;
-    let known = Known { live: &live, bad: &|chunk, node| namenode.term.board.is_bad(chunk, node) };
+    let known = Known { live: &live, bad: &|chunk, node| namenode.term.repair_state.is_bad(chunk, node) };
     let mut infos = Vec::new();
     for (id, stripe) in found {
         let mut members = Vec::new();

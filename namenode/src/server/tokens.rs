@@ -82,7 +82,7 @@ pub fn claim(namenode: &Namenode, key: NodeId, session: SessionId, claims: Vec<C
 /// Returns when the other mounts that have the file open have given its size to their kernels.
 pub async fn announce_size(namenode: &Namenode, writer: SessionId, inode: InodeId) -> Result<(), WireError> {
     namenode.leading()?;
-    match timeout(NOTED_WAIT, try_join_all(namenode.term.tokens.tell_extended(writer, inode))).await {
+    match timeout(NOTED_WAIT, try_join_all(namenode.term.tokens.report_extended(writer, inode))).await {
         Ok(Ok(_)) => Ok(()),
         _ => Err(WireError::new(ErrorKind::Timeout, "another mount has the file open, and is not responding")),
     }
@@ -112,7 +112,7 @@ pub async fn admit(namenode: &Namenode, attr: &Attr, grant: &Grant) -> Result<()
         }
         return Ok(());
     }
-    match timeout(NOTED_WAIT, namenode.term.tokens.tell_shared(grant.session, attr.inode)).await {
+    match timeout(NOTED_WAIT, namenode.term.tokens.report_shared(grant.session, attr.inode)).await {
         Ok(Ok(())) => Ok(()),
         _ => Err(WireError::new(ErrorKind::Timeout, "the mount has not answered on its token stream")),
     }
@@ -131,11 +131,11 @@ fn is_covered(namenode: &Namenode, attr: &Attr, grant: &Grant) -> bool {
 
 /// Called between the grant of a write token and its use. Other sessions then stop answering `stat` from their caches.
 async fn end_caching(namenode: &Namenode, writer: SessionId, inode: InodeId) {
-    let watchers = namenode.term.tokens.unaware(writer, inode, namenode.watches.watchers(inode));
-    if !watchers.is_empty() {
-        namenode.watches.invalidate(inode, &watchers);
+    let caching_sessions = namenode.term.tokens.unaware(writer, inode, namenode.cache_registry.caching_sessions(inode));
+    if !caching_sessions.is_empty() {
+        namenode.cache_registry.invalidate(inode, &caching_sessions);
     }
-    namenode.watches.settled(&[inode]).await;
+    namenode.cache_registry.settled(&[inode]).await;
 }
 
 /// The ranges that commits write. The extents of an append have no offsets yet, and a mount makes none without a token.

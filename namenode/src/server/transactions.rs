@@ -96,7 +96,7 @@ pub fn failure<T>(result: Result<T, WireError>) -> WireError {
 
 /// Makes the client repeat its request if a new delegation or an election was in the way.
 pub fn repeatable(error: WireError) -> WireError {
-    let is_passing = error.kind == ErrorKind::Private || error.kind.retryable();
+    let is_passing = error.kind == ErrorKind::Delegated || error.kind.retryable();
     if is_passing { WireError::new(ErrorKind::Unavailable, error.message) } else { error }
 }
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use dfs_meta::machine::rules;
 use dfs_meta::state::rows;
-use dfs_meta::{Body, Fault, View};
-use dfs_proto::msg::admin::{AdminReply, AdminRequest, Duty, Liveness};
+use dfs_meta::{Command, Fault, View};
+use dfs_proto::msg::admin::{AdminReply, AdminRequest, AdminState, Liveness};
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::msg::upgrade::{
@@ -117,7 +117,7 @@ pub async fn set_rules(namenode: &Namenode, rules: u32) -> Result<(), WireError>
     if rules == rules::NEWEST {
         settings::turn_on(namenode).await?;
     }
-    namenode.propose(Body::SetRules(rules)).await.map(drop)
+    namenode.propose(Command::SetRules(rules)).await.map(drop)
 }
 
 fn check_ready(processes: &[Process]) -> Result<(), WireError> {
@@ -165,7 +165,7 @@ fn count(processes: &[Process]) -> Vec<ProgramCount> {
 
 /// Every process that must run the current release before the upgrade is finalized.
 async fn processes(namenode: &Arc<Namenode>, with_clients: bool) -> Result<Vec<Process>, WireError> {
-    let members = namenode.consensus.standing().members;
+    let members = namenode.consensus.raft_status().members;
     let asked = members.into_iter().map(|(id, member)| async move {
         Process { kind: ProcessKind::Namenode, id, name: member.name, program: namenode.consensus.program_of(id).await }
     });
@@ -179,13 +179,14 @@ async fn processes(namenode: &Arc<Namenode>, with_clients: bool) -> Result<Vec<P
 }
 
 fn datanodes(namenode: &Namenode, view: &dyn View) -> Result<Vec<Process>, Fault> {
-    let (duties, releases) = (rows::duties(view)?, namenode.datanode_releases.0.lock().clone());
+    let (admin_states, releases) = (rows::admin_states(view)?, namenode.datanode_releases.0.lock().clone());
     let reports = namenode.accounts.datanodes(|_| false, Instant::now());
     let mut reports: HashMap<_, _> = reports.into_iter().map(|node| (node.node, node.report)).collect();
     let mut found = Vec::new();
     for node in namenode.datanodes(view)? {
         let is_live = namenode.liveness(node) == Liveness::Live;
-        let is_retired = matches!(duties.get(&node), Some(Duty::Decommissioned { .. } | Duty::Removing { .. }));
+        let is_retired =
+            matches!(admin_states.get(&node), Some(AdminState::Decommissioned { .. } | AdminState::Removing { .. }));
         if is_retired && !is_live {
             continue;
         }

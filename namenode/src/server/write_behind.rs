@@ -29,7 +29,7 @@ pub async fn reserve(
     let required = capacity.min_copies.min(request.replication.into());
     let accepting =
         || capacity.nodes.iter().map(|(view, _)| view).filter(|view| view.liveness == Liveness::Live && view.writable);
-    let with_space = accepting().filter(|view| view.roomiest_bytes >= u64::from(CHUNK_MAX)).count();
+    let with_space = accepting().filter(|view| view.most_free_bytes >= u64::from(CHUNK_MAX)).count();
     let is_full =
         namenode.process.reserve.admit_growth().is_err() || with_space < required && accepting().count() >= required;
     if is_full {
@@ -54,7 +54,7 @@ fn capacity(namenode: &Namenode) -> Result<impl FnOnce() -> Capacity, WireError>
     let roster = namenode.roster()?;
     let min_copies = namenode.read(rows::config)?.map_or(1, |config| usize::from(config.min_copies));
     Ok(move || {
-        let views = namenode.nodes.for_placement(&roster.ids, &roster.duties, Instant::now());
+        let views = namenode.nodes.for_placement(&roster.ids, &roster.admin_states, Instant::now());
         Capacity { nodes: views.into_iter().zip(namenode.nodes.space(&roster.ids)).collect(), min_copies }
     })
 }
@@ -67,7 +67,7 @@ pub fn stat_fs(namenode: &Namenode, view: &dyn View) -> Result<StatFs, Fault> {
     let total_bytes = live().map(|node| node.total_bytes).fold(0, u64::saturating_add);
     let free_bytes = live().map(|node| node.free_bytes).fold(0, u64::saturating_add);
     let mut stat = query::stat_fs(view, total_bytes, free_bytes)?;
-    let accepting = live().filter(|node| !roster.duties.contains_key(&node.node));
+    let accepting = live().filter(|node| !roster.admin_states.contains_key(&node.node));
     let (replication, min_copies) =
         rows::config(view)?.map_or((1, 1), |config| (config.default_replication, config.min_copies));
     let writable =

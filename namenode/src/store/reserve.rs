@@ -140,7 +140,7 @@ mod tests {
     const SIZE: u64 = 400;
 
     #[test]
-    fn the_reserve_is_given_up_late_and_taken_back_with_room_to_spare() {
+    fn the_reserve_is_given_up_late_and_taken_back_with_space_to_spare() {
         assert_eq!(decide(100, true, SIZE), Step::Nothing);
         assert_eq!(decide(99, true, SIZE), Step::GiveUp);
         // After the release, the reserve's own bytes count as free.
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_taken_where_there_is_room() {
+    fn it_is_taken_where_there_is_space() {
         let dir = tempfile::tempdir().unwrap();
         let reserve = Reserve::of(dir.path());
         reserve.look().unwrap();

@@ -199,7 +199,7 @@ impl Generation {
         sync_dir(path.parent().unwrap_or(path))
     }
 
-    fn has_room_for_checkpoint(&self) -> Result<bool, StoreError> {
+    fn has_space_for_checkpoint(&self) -> Result<bool, StoreError> {
         let dir = self.folder.path();
         let mut needed = CHECKPOINT_MARGIN;
         // The MANIFEST is copied too.
@@ -212,8 +212,8 @@ impl Generation {
             let unwritten = self.db.property_int_value_cf(&handle, "rocksdb.cur-size-all-mem-tables");
             needed += unwritten.map_err(db("cannot determine the size of the metadata store"))?.unwrap_or(0);
         }
-        let room = rustix::fs::statvfs(dir).map_err(|error| io(dir)(error.into()))?;
-        Ok(room.f_bavail.saturating_mul(room.f_frsize) >= needed)
+        let space = rustix::fs::statvfs(dir).map_err(|error| io(dir)(error.into()))?;
+        Ok(space.f_bavail.saturating_mul(space.f_frsize) >= needed)
     }
 
     fn mark(&self) -> Result<Option<Vec<u8>>, StoreError> {
@@ -310,8 +310,8 @@ impl StateStore {
 
     /// Whether there is space for a checkpoint, which flushes the memtables and links the table files. A failed flush
     /// would end the process.
-    pub fn has_room_for_checkpoint(&self) -> Result<bool, StoreError> {
-        self.current().has_room_for_checkpoint()
+    pub fn has_space_for_checkpoint(&self) -> Result<bool, StoreError> {
+        self.current().has_space_for_checkpoint()
     }
 
     /// Replaces this state with a checkpoint. Readers in progress keep the old state. After a crash in the middle,

@@ -18,12 +18,13 @@ const PER_DIRECTORY: u64 = 1000;
 /// Creates `count` files, named `/d0000000/f0000000000` and so on. Each is a clone of 4 KiB of the cluster's only file, so
 /// it can be read, and takes no space on the datanodes.
 pub fn synthesize_files(config: &Config, count: u64) -> anyhow::Result<()> {
-    let home = own_folder(config)?;
+    let data_dir = own_folder(config)?;
     ensure!((1..=1_000_000_000).contains(&count), "the number of files must be from 1 to one billion");
     ensure!(config.peers.iter().all(|peer| peer.id == config.node), "the cluster must have only one namenode");
-    let state = StateStore::open(&home.contents().join("state"))?;
+    let state = StateStore::open(&data_dir.contents().join("state"))?;
     let mut totals = state.read(rows::totals)?;
-    let is_new = (totals.counts.files, totals.counts.directories) == (1, 1) && state.read(rows::governed)?.is_none();
+    let is_new =
+        (totals.counts.files, totals.counts.directories) == (1, 1) && state.read(rows::quota_domains)?.is_none();
     ensure!(is_new && state.is_finalized(), "the cluster must be new, with one file and nothing else");
     let source = state
         .read(|view| rows::dentry(view, InodeId::ROOT, &name("source")))?
@@ -59,7 +60,7 @@ pub fn synthesize_files(config: &Config, count: u64) -> anyhow::Result<()> {
     let file = InodeRow { content: Content::File { size_bytes, mapped_bytes: size_bytes, replication }, ..template };
     let directory = |nlink, next_cookie| InodeRow {
         nlink,
-        content: Content::Directory { parent: InodeId::ROOT, next_cookie, private: None },
+        content: Content::Directory { parent: InodeId::ROOT, next_cookie, delegated_to: None },
         ..root.clone()
     };
     let subdirectory = directory(2, FIRST_COOKIE + PER_DIRECTORY);

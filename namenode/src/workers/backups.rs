@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dfs_meta::machine::backup::{self, BackupCommand};
 use dfs_meta::state::rows::{self, BackupsRow};
-use dfs_meta::{Body, View};
+use dfs_meta::{Command, View};
 use dfs_proto::{ChunkId, WireError};
 use tokio_util::sync::CancellationToken;
 use tracing::info;
@@ -41,7 +41,7 @@ async fn step(namenode: &Arc<Namenode>, swept: &mut BackupsRow) -> Result<(), Wi
     for pin in namenode.read(rows::backups)?.pins {
         if pin.next_chunk.is_none() && !namenode.consensus.exports.contains(&pin.name) {
             info!(name = ?pin.name, "removing the pin of an abandoned backup");
-            namenode.propose(Body::Backup(BackupCommand::Unpin { name: pin.name, only_incomplete: true })).await?;
+            namenode.propose(Command::Backup(BackupCommand::Unpin { name: pin.name, only_incomplete: true })).await?;
         }
     }
     let pins = namenode.read(rows::backups)?;
@@ -56,7 +56,7 @@ pub(crate) async fn release(namenode: &Arc<Namenode>, mut next: Option<ChunkId>)
         let chunks;
         (chunks, next) = namenode.read_long(move |view: &dyn View| backup::releasable(view, first)).await?;
         if !chunks.is_empty() {
-            namenode.propose(Body::Backup(BackupCommand::Release { chunks })).await?;
+            namenode.propose(Command::Backup(BackupCommand::Release { chunks })).await?;
         }
     }
     Ok(())

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dfs_meta::machine::classes::ClassCommand;
 use dfs_meta::state::rows::{self, PendingRow};
-use dfs_meta::{Body, Fault, View};
+use dfs_meta::{Command, Fault, View};
 use dfs_planner::repair::{ChunkView, ClassJudge, NodeView, Placing, Policy};
 use dfs_proto::class::Class;
 use dfs_proto::msg::node::Order;
@@ -64,7 +64,7 @@ async fn step(namenode: &Arc<Namenode>, lanes: Lanes) -> Result<(Lanes, Duration
     let is_busy = !commands.is_empty() || lanes.values().any(|lane| !lane.window.is_empty());
     let pause = (begun.elapsed() * PAUSE_FACTOR).max(if is_busy { BUSY_PAUSE } else { IDLE_PAUSE });
     for command in commands {
-        namenode.propose(Body::Classes(command)).await?;
+        namenode.propose(Command::Classes(command)).await?;
     }
     Ok((lanes, pause))
 }

@@ -8,14 +8,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::machine::admin_state;
 use dfs_meta::state::rows::{self, ChunkRow, ChunkState, CompactionRow};
-use dfs_planner::compaction::{self, GatherPlan};
+use dfs_planner::compaction::{self, CompactionPlan};
 use dfs_proto::limits::RANGE_EXTENTS_MAX;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::meta::ReplicaAt;
-use dfs_proto::msg::node::{GatherSource, Order};
+use dfs_proto::msg::node::{CompactionSource, Order};
 use dfs_proto::{Access, Capability, ChunkId, ErrorKind, NodeId, Timestamp, WireError};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -103,7 +103,7 @@ async fn step(namenode: &Arc<Namenode>, term: &mut Term) -> Result<bool, WireErr
 /// Returns the compactions to start, the time that the search took, and whether it can go on catching up. Blocks.
 fn look(namenode: &Namenode, search: &mut Search) -> Result<(Vec<Start>, Duration, bool), WireError> {
     let hinted = namenode.compaction_hints.take();
-    search.note_losses(&hinted);
+    search.record_losses(&hinted);
     // The step brings the index up to date, so every change is either in it or in a later hint.
     let index = match search.is_catching_up() {
         true => survey::step(namenode, |survey, _, _| Ok(survey.compactable()))?.flatten(),
@@ -122,12 +122,12 @@ async fn advance(
     compaction: &CompactionRow,
     row: &ChunkRow,
 ) -> Result<(), WireError> {
-    if row.state != ChunkState::Gathering {
+    if row.state != ChunkState::Compacting {
         return relocate(namenode, chunk, compaction, row).await;
     }
     let next = match unfit(namenode, &row.replicas)? {
         Some(reason) => Next::GiveUp(reason),
-        None => namenode.term.gatherings.next(chunk, &row.replicas, Instant::now()),
+        None => namenode.term.compactions.next(chunk, &row.replicas, Instant::now()),
     };
     match next {
         Next::Order(nodes) if nodes.is_empty() => Ok(()),
@@ -146,14 +146,16 @@ async fn advance(
 
 /// The reason why one of these datanodes can no longer take the chunk, if there is one.
 fn unfit(namenode: &Namenode, nodes: &[NodeId]) -> Result<Option<String>, WireError> {
-    let duties = namenode.read(rows::duties)?;
+    let admin_states = namenode.read(rows::admin_states)?;
     // The work done so far is worth waiting for a datanode that is restarting.
     let patience = namenode.process.config.timers.patience().dead;
     let silent = |node: NodeId| {
         namenode.liveness(node) == Liveness::Dead && namenode.nodes.silent(node, Instant::now()) >= patience
     };
-    let reason = |node: &NodeId| match duties.get(node) {
-        Some(duty) if admin_state::leaves(duty) => Some(format!("node {node} is being decommissioned or removed")),
+    let reason = |node: &NodeId| match admin_states.get(node) {
+        Some(admin_state) if admin_state::leaves(admin_state) => {
+            Some(format!("node {node} is being decommissioned or removed"))
+        }
         _ if silent(*node) => Some(format!("node {node} is not responding")),
         _ => None,
     };
@@ -181,7 +183,7 @@ fn order(
     let now = namenode.consensus.now();
     let expires = Timestamp { secs: now.secs + CAPABILITY_SECS, ..now };
     for node in nodes {
-        let source = |(source, epoch, replicas): &(ChunkId, _, Vec<NodeId>)| GatherSource {
+        let source = |(source, epoch, replicas): &(ChunkId, _, Vec<NodeId>)| CompactionSource {
             chunk: *source,
             epoch: *epoch,
             replicas: replicas.iter().filter_map(|node| addrs.get(node).copied()).collect(),
@@ -189,7 +191,7 @@ fn order(
         };
         let sources = sources.iter().map(source).collect();
         let pieces = compaction.pieces.clone();
-        namenode.term.orders.push(*node, Order::Gather { chunk, epoch: row.epoch, pieces, sources });
+        namenode.term.orders.push(*node, Order::Compact { chunk, epoch: row.epoch, pieces, sources });
     }
     Ok(())
 }
@@ -208,7 +210,7 @@ async fn relocate(
         let left = namenode.read_long(move |view| compaction::left(view, chunk, &looked_for, LEFT_MAX)).await?;
         let mut moved = false;
         for extents in left.chunks(RANGE_EXTENTS_MAX) {
-            match namenode.propose(Body::Relocate { chunk, extents: extents.to_vec() }).await {
+            match namenode.propose(Command::Relocate { chunk, extents: extents.to_vec() }).await {
                 Ok(_) => moved = true,
                 // All of them have changed meanwhile.
                 Err(error) if error.kind == ErrorKind::Stale => {}
@@ -244,18 +246,18 @@ fn lengths(namenode: &Namenode, compaction: &CompactionRow) -> Result<BTreeMap<C
 
 /// `freed_bytes` is `Some` if the compaction has succeeded.
 async fn end(namenode: &Arc<Namenode>, chunk: ChunkId, freed_bytes: Option<u64>) -> Result<(), WireError> {
-    namenode.propose(Body::EndCompaction { chunk }).await?;
-    namenode.term.gatherings.ended(chunk, freed_bytes);
+    namenode.propose(Command::EndCompaction { chunk }).await?;
+    namenode.term.compactions.ended(chunk, freed_bytes);
     Ok(())
 }
 
 async fn begin(namenode: &Arc<Namenode>, start: Start) -> Result<(), WireError> {
     let _turn = chunk_id_turn(namenode).await;
     let nodes = start.nodes(namenode.read(rows::totals)?.next_chunk);
-    let Start { purpose, plan: GatherPlan { sources, pieces, .. }, .. } = start;
+    let Start { purpose, plan: CompactionPlan { sources, pieces, .. }, .. } = start;
     nodes.iter().for_each(|node| namenode.nodes.placed(*node));
     info!(?purpose, sources = sources.len(), pieces = pieces.len(), ?nodes, "compaction started");
-    match namenode.propose(Body::BeginCompaction { sources, pieces, nodes }).await {
+    match namenode.propose(Command::BeginCompaction { sources, pieces, nodes }).await {
         Ok(_) => {}
         // A source has changed since it was chosen.
         Err(error) if error.kind == ErrorKind::Stale => return Ok(()),
@@ -267,7 +269,9 @@ async fn begin(namenode: &Arc<Namenode>, start: Start) -> Result<(), WireError> 
 
 #[cfg(test)]
 mod tests {
-    use dfs_proto::limits::{CHUNK_MAX, CONTROL_FRAME_MAX, GATHER_PIECES_MAX, GATHER_SOURCES_MAX, REPLICATION_MAX};
+    use dfs_proto::limits::{
+        CHUNK_MAX, COMPACTION_PIECES_MAX, COMPACTION_SOURCES_MAX, CONTROL_FRAME_MAX, REPLICATION_MAX,
+    };
     use dfs_proto::msg::node::Piece;
     use dfs_proto::{CapabilityKey, Epoch, codec};
 
@@ -278,19 +282,19 @@ mod tests {
         let key = CapabilityKey { number: u32::MAX, secret: [7; 32] };
         let at = |node| ReplicaAt { node: NodeId(node), addr: "[2001:db8::1]:65535".parse().unwrap() };
         let far = Timestamp { secs: i64::MAX, nanos: u32::MAX };
-        let source = |number| GatherSource {
+        let source = |number| CompactionSource {
             chunk: ChunkId(u64::MAX - number),
             epoch: Epoch(u64::MAX),
             replicas: (0..u64::from(REPLICATION_MAX)).map(|node| at(u64::MAX - node)).collect(),
             capability: Capability::sign(&key, ChunkId(number), Access::Read, NodeId(u64::MAX), far),
         };
         let piece =
-            |number| Piece { source: 63, offset: CHUNK_MAX - number, len: CHUNK_MAX / GATHER_PIECES_MAX as u32 };
-        let order = Order::Gather {
+            |number| Piece { source: 63, offset: CHUNK_MAX - number, len: CHUNK_MAX / COMPACTION_PIECES_MAX as u32 };
+        let order = Order::Compact {
             chunk: ChunkId(u64::MAX),
             epoch: Epoch(u64::MAX),
-            pieces: (0..GATHER_PIECES_MAX as u32).map(piece).collect(),
-            sources: (0..GATHER_SOURCES_MAX as u64).map(source).collect(),
+            pieces: (0..COMPACTION_PIECES_MAX as u32).map(piece).collect(),
+            sources: (0..COMPACTION_SOURCES_MAX as u64).map(source).collect(),
         };
         let bytes = codec::encode(&order).unwrap().len();
         // The other half is for orders of other kinds.

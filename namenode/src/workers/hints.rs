@@ -33,7 +33,7 @@ pub async fn run(namenode: Arc<Namenode>, mut events: mpsc::Receiver<Event>, shu
             act(&namenode, event);
         } else if let Event::ChunkDeleted { chunk, replicas, .. } = event {
             // Safe mode releases the missing chunks of removed backups, which then no longer count as damaged.
-            replicas.into_iter().for_each(|node| namenode.term.board.dropped(chunk, node));
+            replicas.into_iter().for_each(|node| namenode.term.repair_state.dropped(chunk, node));
         }
     }
 }
@@ -52,21 +52,21 @@ fn act(namenode: &Namenode, event: Event) {
             namenode.term.space.deleted(chunk);
             namenode.compaction_hints.chunk_changed(chunk);
             for node in replicas {
-                namenode.term.board.dropped(chunk, node);
+                namenode.term.repair_state.dropped(chunk, node);
                 namenode.term.orders.push(node, Order::Delete { chunk, epoch });
             }
         }
         // The volume may be back. The datanode's reports then show whether to adopt or delete the replica.
-        Event::ReplicaDropped { chunk, node, .. } if namenode.term.board.may_return(chunk, node) => {
-            namenode.term.board.dropped(chunk, node);
+        Event::ReplicaDropped { chunk, node, .. } if namenode.term.repair_state.may_return(chunk, node) => {
+            namenode.term.repair_state.dropped(chunk, node);
         }
         Event::ReplicaDropped { chunk, epoch, node } => {
-            namenode.term.board.dropped(chunk, node);
-            namenode.term.board.deletion_ordered(chunk, node, now);
+            namenode.term.repair_state.dropped(chunk, node);
+            namenode.term.repair_state.deletion_ordered(chunk, node, now);
             namenode.term.orders.push(node, Order::Delete { chunk, epoch });
         }
         // The datanode still lists the replica as open, and gets an order when it is safe to delete.
-        Event::LeftOut { chunk, node } => namenode.term.board.dropped(chunk, node),
+        Event::LeftOut { chunk, node } => namenode.term.repair_state.dropped(chunk, node),
         Event::Attention(_) => namenode.repair_wanted.notify_one(),
         Event::Orphaned(_) => namenode.reclaim_wanted.notify_one(),
         // Another worker checks on every tick whether its holders can be decided.

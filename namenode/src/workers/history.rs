@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::machine::history::{Flush, schedules};
 use dfs_meta::machine::transactions::TransactionCommand;
 use dfs_meta::machine::{feed, junctions, links};
@@ -34,12 +34,12 @@ impl Worker for Upkeep {
     async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
         if namenode.read(links::complete_from)?.is_none() {
             namenode.process.reserve.admit_growth()?;
-            namenode.propose(Body::IndexLinks).await?;
+            namenode.propose(Command::IndexLinks).await?;
             if namenode.read(links::complete_from)?.is_some() {
                 info!("the link index is complete");
             }
         } else if namenode.read(|view| feed::needs_trim(view, namenode.consensus.now()))? {
-            namenode.propose(Body::TrimFeed).await?;
+            namenode.propose(Command::TrimFeed).await?;
         } else {
             return Ok(Step::Idle);
         }
@@ -60,7 +60,7 @@ impl Worker for Schedules {
         let (expiring, due) =
             namenode.read_long(move |view| Ok((schedules::expiring(view)?, schedules::due(view, now)?))).await?;
         for directory in expiring {
-            namenode.propose(Body::ExpireSnapshots { directory }).await?;
+            namenode.propose(Command::ExpireSnapshots { directory }).await?;
             namenode.sweep_wanted.notify_one();
         }
         if !due.is_empty() {
@@ -70,7 +70,7 @@ impl Worker for Schedules {
             let (above, others): (Vec<_>, Vec<_>) = due.iter().map(|due| due.0).partition(|top| spanning.contains(top));
             let (mut result, mut silent) = (Ok(()), BTreeSet::new());
             if !others.is_empty() {
-                let command = |flush| Body::TakeScheduled { name: names.after(flush), flush };
+                let command = |flush| Command::TakeScheduled { name: names.after(flush), flush };
                 result = take(namenode, None, &names.complete, command).await;
             }
             for directory in above {
@@ -107,7 +107,7 @@ async fn take(
     namenode: &Arc<Namenode>,
     directory: Option<InodeId>,
     name: &Name,
-    command: impl Fn(Flush) -> Body + Copy,
+    command: impl Fn(Flush) -> Command + Copy,
 ) -> Result<(), WireError> {
     snapshots::would_take(namenode, command).await?;
     snapshots::take_one(namenode, namenode.snapshots.begin_next().await, (directory, name), command).await

@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use dfs_meta::state::extents::ExtentSet;
 use dfs_meta::state::rows::{self, ChunkRow, ChunkState, JournalRow};
-use dfs_meta::{Body, Fault, View};
-use dfs_proto::msg::admin::{Duty, Liveness};
+use dfs_meta::{Command, Fault, View};
+use dfs_proto::msg::admin::{AdminState, Liveness};
 use dfs_proto::msg::node::Order;
-use dfs_proto::{ChunkId, InodeId, Noted, SessionId, WireError};
+use dfs_proto::{ChunkId, FoundRecord, InodeId, SessionId, WireError};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::info;
 
 use super::driver::{RunsOn, Step, Worker};
-use crate::leader::Told;
+use crate::leader::Collected;
 use crate::namenode::Namenode;
 
 /// The time between two looks while a journal waits for its replay.
@@ -59,7 +59,7 @@ impl Worker for Replay {
             }
         }
         let overdue = left.iter().filter(|journal| namenode.term.journals.is_overdue(journal.chunk, Instant::now()));
-        namenode.term.board.job_is_stuck("journals", [(UNREADABLE, overdue.count() as u64)]);
+        namenode.term.repair_state.job_is_stuck("journals", [(UNREADABLE, overdue.count() as u64)]);
         Ok(if left.is_empty() { Step::Idle } else { Step::After(BUSY_TICK) })
     }
 }
@@ -84,15 +84,15 @@ async fn roll_forward(namenode: &Namenode, left: &Left) -> Result<(), WireError>
         None => Some(Vec::new()),
         Some(row) => collect(namenode, session, (chunk, row), version)?,
     };
-    let Some(notes) = collected else { return Ok(()) };
-    let extents: ExtentSet = notes.iter().flat_map(|noted| noted.extents(chunk)).collect();
-    let mtime = notes.iter().map(|noted| noted.note.mtime).max();
+    let Some(records) = collected else { return Ok(()) };
+    let extents: ExtentSet = records.iter().flat_map(|found| found.extents(chunk)).collect();
+    let mtime = records.iter().map(|found| found.record.mtime).max();
     let extents: Vec<_> = extents.iter().copied().collect();
     let ranges = extents.len();
-    namenode.propose(Body::RollForward { inode, chunk, version, extents, mtime }).await?;
+    namenode.propose(Command::RollForward { inode, chunk, version, extents, mtime }).await?;
     if chunk != ChunkId::NONE {
         info!(
-            target: "audit", %inode, %chunk, records = notes.len(), ranges,
+            target: "audit", %inode, %chunk, records = records.len(), ranges,
             "replayed the journal of a disconnected client"
         );
     }
@@ -107,17 +107,17 @@ pub(super) fn collect(
     session: SessionId,
     (chunk, row): (ChunkId, &ChunkRow),
     version: u64,
-) -> Result<Option<Vec<Noted>>, WireError> {
+) -> Result<Option<Vec<FoundRecord>>, WireError> {
     let required = usize::from(namenode.read(|view| rows::min_copies_of(view, session))?).min(row.replicas.len());
-    let duties = namenode.read(rows::duties)?;
-    let gone = |node| matches!(duties.get(&node), Some(Duty::Removing { .. } | Duty::Removed { .. }));
+    let admin_states = namenode.read(rows::admin_states)?;
+    let gone = |node| matches!(admin_states.get(&node), Some(AdminState::Removing { .. } | AdminState::Removed { .. }));
     let failed = namenode.nodes.with_failed_volume();
     let is_away = |node| namenode.liveness(node) != Liveness::Live || failed.contains(&node);
     let has_dropped = row.replicas.len() < usize::from(row.target);
     let holders = namenode.term.journals.holders(chunk, &row.replicas, has_dropped, is_away);
-    match namenode.term.journals.told(chunk, &holders, required, &gone, Instant::now()) {
-        Told::All(notes) => Ok(Some(notes)),
-        Told::Ask(nodes) => {
+    match namenode.term.journals.collected(chunk, &holders, required, &gone, Instant::now()) {
+        Collected::All(records) => Ok(Some(records)),
+        Collected::Ask(nodes) => {
             for node in nodes {
                 namenode.term.orders.push(node, Order::EndJournal { chunk, epoch: row.epoch, version });
             }

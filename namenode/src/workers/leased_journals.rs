@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::machine::ops::journal::leased_journal;
 use dfs_proto::{ChunkId, InodeId, WireError};
 use tokio::time::Instant;
@@ -39,11 +39,11 @@ impl Worker for Revoke {
                 self.0.remove(&(inode, chunk));
                 continue;
             };
-            if is_overdue(since.elapsed(), namenode.watches.silence(journal.session)) {
-                namenode.propose(Body::RevokeJournal { inode, chunk }).await?;
+            if is_overdue(since.elapsed(), namenode.cache_registry.silence(journal.session)) {
+                namenode.propose(Command::RevokeJournal { inode, chunk }).await?;
                 info!(%inode, %chunk, session = %journal.session, "revoked a journal: its gateway does not answer");
             } else {
-                namenode.watches.recall(journal.session, &[inode], 0);
+                namenode.cache_registry.recall(journal.session, &[inode], 0);
             }
         }
         Ok(Step::Idle)

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::machine::domain::{DomainCommand, WALK_MAX};
 use dfs_meta::machine::lifecycle::{self, Batch};
 use dfs_meta::state::rows;
@@ -37,7 +37,7 @@ impl Worker for Lifecycle {
     const FAILURE: &'static str = "cannot apply quotas and policies";
 
     async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
-        let has_more = namenode.read(rows::governed)?.is_some() && step(namenode, &mut self.0).await?;
+        let has_more = namenode.read(rows::quota_domains)?.is_some() && step(namenode, &mut self.0).await?;
         Ok(if has_more { Step::Busy } else { Step::Idle })
     }
 }
@@ -60,7 +60,7 @@ async fn step(namenode: &Arc<Namenode>, cursors: &mut Cursors) -> Result<bool, W
 /// Continues the next walks. They take turns, because one may be waiting for another.
 async fn walk(namenode: &Arc<Namenode>, cursors: &mut Cursors) -> Result<bool, WireError> {
     let from = std::mem::take(&mut cursors.walk);
-    if namenode.read(rows::governed)?.is_none_or(|row| row.walks == 0) {
+    if namenode.read(rows::quota_domains)?.is_none_or(|row| row.walks == 0) {
         return Ok(false);
     }
     let inodes = namenode
@@ -75,18 +75,18 @@ async fn walk(namenode: &Arc<Namenode>, cursors: &mut Cursors) -> Result<bool, W
         .await?;
     let Some(first) = inodes.first() else { return Ok(from != InodeId::default()) };
     cursors.walk = InodeId(first.0 + 1);
-    namenode.propose(Body::Domain(DomainCommand::Walk { inodes })).await.map(|_| true)
+    namenode.propose(Command::Domain(DomainCommand::Walk { inodes })).await.map(|_| true)
 }
 
 async fn propose(namenode: &Namenode, batch: Batch) -> Result<(), WireError> {
     for (scheme, chunks) in batch.schemes {
-        namenode.propose(Body::SetCoding { chunks, scheme }).await?;
+        namenode.propose(Command::SetCoding { chunks, scheme }).await?;
     }
     for (class, chunks) in batch.classes {
-        namenode.propose(Body::SetClass { chunks, class }).await?;
+        namenode.propose(Command::SetClass { chunks, class }).await?;
     }
     if !batch.reviewed.is_empty() {
-        namenode.propose(Body::Domain(DomainCommand::Reviewed(batch.reviewed))).await?;
+        namenode.propose(Command::Domain(DomainCommand::Reviewed(batch.reviewed))).await?;
     }
     Ok(())
 }

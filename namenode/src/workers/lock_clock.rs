@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::machine::history::protection::{ENDED_MAX, TICK_MAX_MS};
 use dfs_meta::state::rows::protection::lock_clock;
 use dfs_proto::WireError;
@@ -27,7 +27,7 @@ impl Worker for LockClock {
         self.0 = match self.0.take().filter(|(value_ms, _)| *value_ms == clock.elapsed_ms && clock.locks > 0) {
             Some((value_ms, at)) => {
                 let passed_ms = at.elapsed().as_millis() as u64;
-                namenode.propose(Body::TickLocks { to_ms: value_ms + passed_ms }).await?;
+                namenode.propose(Command::TickLocks { to_ms: value_ms + passed_ms }).await?;
                 Some((value_ms + passed_ms, at + Duration::from_millis(passed_ms)))
             }
             None => Some((clock.elapsed_ms, Instant::now())),

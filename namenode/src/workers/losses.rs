@@ -39,10 +39,10 @@ impl Worker for LostChunks {
 async fn step(namenode: &Arc<Namenode>) -> Result<(), WireError> {
     let me = namenode.clone();
     let plan = namenode.read_long(move |view| plan(&me, view, CHUNKS_MAX, true)).await?;
-    namenode.term.board.job_is_stuck("losses", [(NOT_ACCEPTED, plan.with_data.len() as u64)]);
+    namenode.term.repair_state.job_is_stuck("losses", [(NOT_ACCEPTED, plan.with_data.len() as u64)]);
     for (chunk, command) in plan.without_data {
         // Repair may be assembling a copy from the damaged replicas.
-        if !namenode.term.board.arriving(chunk).is_empty() {
+        if !namenode.term.repair_state.arriving(chunk).is_empty() {
             continue;
         }
         match namenode.propose(command).await {
@@ -61,12 +61,12 @@ pub fn plan(namenode: &Namenode, view: &dyn View, limit: usize, with_damaged: bo
         return Ok(Plan::default());
     }
     let live = |node| namenode.liveness(node) == Liveness::Live;
-    let bad = |chunk, node| namenode.term.board.is_bad(chunk, node);
+    let bad = |chunk, node| namenode.term.repair_state.is_bad(chunk, node);
     let losses =
         Losses::new(view, Known { live: &live, bad: &bad })?.with_failed_volumes(namenode.nodes.with_failed_volume());
     let mut chunks = losses.on_removed_datanodes(limit)?;
     if with_damaged {
-        chunks.extend(namenode.term.board.troubles().iter().map(Trouble::chunk));
+        chunks.extend(namenode.term.repair_state.troubles().iter().map(Trouble::chunk));
     }
     losses.plan(chunks)
 }

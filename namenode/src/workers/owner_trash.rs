@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::inspect::purge::owners::{beyond_owner_limits, trash_position};
 use dfs_proto::WireError;
 use dfs_proto::limits::TRASH_EMPTIED_MAX;
@@ -43,7 +43,7 @@ impl Worker for OwnerTrash {
                 break;
             }
             info!(target: "audit", entries = entries.len(), "purging trash beyond the limit of a user or group");
-            namenode.propose(Body::EmptyTrash { entries: entries.to_vec() }).await?;
+            namenode.propose(Command::EmptyTrash { entries: entries.to_vec() }).await?;
         }
         Ok(Step::Idle)
     }

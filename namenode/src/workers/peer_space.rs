@@ -32,15 +32,15 @@ impl Worker for PeerSpace {
 
     async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
         let consensus = &namenode.consensus;
-        let (space, standing) = (consensus.space().await, consensus.standing());
-        let has_majority = space.has_majority(&standing.voters);
-        let is_needed = |node: &u64| !has_majority && standing.voters.iter().any(|set| set.contains(node));
+        let (space, raft_status) = (consensus.space().await, consensus.raft_status());
+        let has_majority = space.has_majority(&raft_status.voters);
+        let is_needed = |node: &u64| !has_majority && raft_status.voters.iter().any(|set| set.contains(node));
         let (needed, paused): (BTreeSet<u64>, BTreeSet<u64>) =
-            space.short().filter(|node| *node != standing.node).partition(is_needed);
-        let name = needed.iter().find_map(|node| standing.members.get(node)).map(|member| member.name.clone());
+            space.short().filter(|node| *node != raft_status.node).partition(is_needed);
+        let name = needed.iter().find_map(|node| raft_status.members.get(node)).map(|member| member.name.clone());
         namenode.process.reserve.set_short_peer(name);
         let before = consensus.pause_replication(paused.clone());
-        if standing.leads() {
+        if raft_status.leads() {
             for node in paused.difference(&before) {
                 warn!(node, "pausing replication to a namenode whose disk is nearly full");
             }
@@ -48,7 +48,7 @@ impl Worker for PeerSpace {
                 info!(node, "resuming replication to a namenode");
             }
         }
-        if !standing.leads() || space.has_space(standing.node) || !has_majority {
+        if !raft_status.leads() || space.has_space(raft_status.node) || !has_majority {
             self.hand_over_at = None;
         } else if Instant::now() >= *self.hand_over_at.get_or_insert(Instant::now() + HAND_OVER_AFTER) {
             self.hand_over_at = Some(Instant::now() + HAND_OVER_AGAIN);

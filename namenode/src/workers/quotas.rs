@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::inspect::purge::quotas::{BeyondQuota, beyond_quota};
 use dfs_meta::state::rows::retained::next_recount;
 use dfs_proto::{InodeId, WireError};
@@ -26,9 +26,9 @@ impl Worker for Retained {
     async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
         let has_recount = namenode.read(next_recount)?.is_some();
         if has_recount {
-            namenode.propose(Body::RecountSnapshots).await?;
+            namenode.propose(Command::RecountSnapshots).await?;
         }
-        let has_purged = namenode.read(dfs_meta::state::rows::governed)?.is_some() && self.purge(namenode).await?;
+        let has_purged = namenode.read(dfs_meta::state::rows::quota_domains)?.is_some() && self.purge(namenode).await?;
         Ok(if has_recount || has_purged { Step::Busy } else { Step::Idle })
     }
 }
@@ -45,7 +45,7 @@ impl Retained {
         };
         let Some(found) = namenode.read_long(find).await? else { return Ok(false) };
         info!(target: "audit", entries = found.entries.len(), directory = %found.domain, "purging trash beyond a quota");
-        namenode.propose(Body::EmptyTrash { entries: found.entries.clone() }).await?;
+        namenode.propose(Command::EmptyTrash { entries: found.entries.clone() }).await?;
         self.0 = Some(found);
         Ok(true)
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::state::rows;
 use dfs_proto::WireError;
 use tokio::sync::Notify;
@@ -34,7 +34,7 @@ impl Worker for Reclaim {
         if inodes.is_empty() {
             return Ok(Step::Idle);
         }
-        namenode.propose(Body::Reclaim { inodes, extents_max: EXTENTS_MAX }).await?;
+        namenode.propose(Command::Reclaim { inodes, extents_max: EXTENTS_MAX }).await?;
         Ok(Step::Busy)
     }
 }

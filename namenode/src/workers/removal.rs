@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::machine::removal::{self, Pass};
 use dfs_meta::state::rows;
 use dfs_proto::{ErrorKind, InodeId, WireError};
@@ -68,7 +68,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
     }
 }
 
-/// Proposes one `Body::Prune`.
+/// Proposes one `Command::Prune`.
 async fn step(namenode: &Arc<Namenode>, top: InodeId, mut job: Job) -> Result<Job, WireError> {
     let (job, mut entries, delegations) = namenode
         .read_long(move |view| {
@@ -87,9 +87,9 @@ async fn step(namenode: &Arc<Namenode>, top: InodeId, mut job: Job) -> Result<Jo
         entry.open = !is_known || !holders.is_empty();
         guards.push(guard);
     }
-    let command = Body::Prune { top, entries, last: job.pass.is_over() };
+    let command = Command::Prune { top, entries, last: job.pass.is_over() };
     let outcome = namenode.propose_keeping(command, Some(Box::new(guards))).await;
-    if outcome.as_ref().is_err_and(|error| error.kind == ErrorKind::Private) {
+    if outcome.as_ref().is_err_and(|error| error.kind == ErrorKind::Delegated) {
         let delegations = namenode.read(|view| removal::delegations_above(view, top))?;
         leader::recall_all(namenode, delegations);
     }

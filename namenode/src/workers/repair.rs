@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use dfs_meta::machine::chunk_keys::ChunkKeys;
 use dfs_meta::state::rows;
-use dfs_meta::{Body, Fault};
+use dfs_meta::{Command, Fault};
 use dfs_planner::repair::balance::{self, Share};
 use dfs_planner::repair::{self, ChunkView, CopyPlan, CutPlan, DropPlan, Examiner, Plan, Survey, Window};
 use dfs_proto::chunk::digest_shard;
@@ -79,7 +79,7 @@ async fn pass(namenode: &Arc<Namenode>, progress: &mut Progress) -> Result<(), W
     let (me, mut next, started) = (namenode.clone(), *progress, Instant::now());
     (progress.is_behind, progress.is_busy) = (false, false);
     let stepped = tokio::task::spawn_blocking(move || {
-        me.term.board.sweep(&|node| me.nodes.liveness(node, started) == Liveness::Dead, started);
+        me.term.repair_state.sweep(&|node| me.nodes.liveness(node, started) == Liveness::Dead, started);
         survey::step(&me, |survey, examiner, scene| {
             (next.is_behind, next.is_busy) = (survey.is_behind(), false);
             if survey.is_current() {
@@ -118,10 +118,10 @@ fn plan_and_order(
     scene: &Scene<'_>,
     progress: &mut Progress,
 ) -> Result<Plan, Fault> {
-    let (Scene { view, roster, nodes, policy }, board) = (*scene, &namenode.term.board);
-    let Window { mut chunks, others, awaited } = survey.window(examiner, board.chunks_in_flight())?;
+    let (Scene { view, roster, nodes, policy }, repair_state) = (*scene, &namenode.term.repair_state);
+    let Window { mut chunks, others, awaited } = survey.window(examiner, repair_state.chunks_in_flight())?;
     let found = match policy.uneven_above {
-        Some(above) => balance::candidates(view, nodes, above, &|node| board.search_from(node))?,
+        Some(above) => balance::candidates(view, nodes, above, &|node| repair_state.search_from(node))?,
         None => Vec::new(),
     };
     let mut candidates: BTreeSet<_> = found.iter().flat_map(|found| &found.chunks).copied().collect();
@@ -146,18 +146,18 @@ fn plan_and_order(
         sources.sort_by_key(|source| broken.contains(*target, *source));
     }
     // Each attempt reads the whole stripe, and a large cluster always has another target.
-    plan.copies.retain(|copy| !copy.rebuild || !board.is_paused(copy.chunk, Instant::now()));
+    plan.copies.retain(|copy| !copy.rebuild || !repair_state.is_paused(copy.chunk, Instant::now()));
 
     let copying = !plan.copies.is_empty() || chunks.iter().any(|chunk| !chunk.in_flight.is_empty());
     progress.is_busy = copying || !plan.drops.is_empty();
     let moves = plan.copies.iter().filter(|copy| copy.why.moves()).count();
     let wanted = rows::balance(view)?;
     let above = Share::from_points(wanted.points);
-    board.searched(balance::full_nodes(nodes, above).len(), &found, moves > 0, Instant::now());
-    board.balance(wanted, balance::bytes_to_move(nodes, above));
+    repair_state.searched(balance::full_nodes(nodes, above).len(), &found, moves > 0, Instant::now());
+    repair_state.balance(wanted, balance::bytes_to_move(nodes, above));
     let queued = (plan.copies.len() - moves + plan.cuts.len() + plan.waits.len()) as u64 + others;
     let counts = survey.summary(examiner)?.map(|counts| (counts, *progress.counted.get_or_insert_with(Instant::now)));
-    board.pass_done(counts, plan.wait_summary_with(&awaited), queued);
+    repair_state.pass_done(counts, plan.wait_summary_with(&awaited), queued);
 
     let (clock, keys) = (namenode.consensus.now(), ChunkKeys::read(view)?);
     let Some(key) = keys.signing(clock).filter(|_| !namenode.in_safe_mode()) else { return Ok(Plan::default()) };
@@ -178,7 +178,7 @@ fn prove(namenode: &Namenode, chunk: &ChunkView) {
     let is_asked =
         |node: &&NodeId| !chunk.bad.is_empty() || namenode.term.reports.goes_on_differing(**node, shard, now);
     for node in chunk.unproven.iter().filter(|node| live(node)).filter(is_asked) {
-        if namenode.term.board.may_ask(chunk.chunk, *node, Instant::now()) {
+        if namenode.term.repair_state.may_ask(chunk.chunk, *node, Instant::now()) {
             namenode.term.orders.push(*node, Order::Verify { chunk: chunk.chunk, epoch: chunk.epoch, len: chunk.len });
         }
     }
@@ -188,15 +188,15 @@ async fn propose(namenode: &Arc<Namenode>, plan: Plan) -> Result<(), WireError> 
     // Propose them together, so that they share log entries. The event of an applied drop orders the deletion, so that
     // never precedes the commit.
     let drops = plan.drops.into_iter().map(|DropPlan { chunk, epoch, node }| async move {
-        namenode.propose(Body::DropReplica { chunk, epoch, node }).await?;
+        namenode.propose(Command::DropReplica { chunk, epoch, node }).await?;
         info!(%chunk, %node, "replica removed");
         Ok::<_, WireError>(())
     });
     stream::iter(drops).buffer_unordered(REPAIR_PROPOSALS_MAX).try_collect::<()>().await?;
     // The command's event tells the replicas, and the comparison of digests does so if the event is lost.
     let cuts = plan.cuts.into_iter().map(|CutPlan { chunk, epoch, len, replicas }| async move {
-        namenode.propose(Body::CutChunk { chunk, epoch, len, replicas }).await?;
-        namenode.term.board.cut(chunk);
+        namenode.propose(Command::CutChunk { chunk, epoch, len, replicas }).await?;
+        namenode.term.repair_state.cut(chunk);
         warn!(target: "audit", %chunk, len, "data lost: no replica has the end of this chunk; truncated the chunk");
         Ok::<_, WireError>(())
     });
@@ -213,7 +213,7 @@ fn order_copy(
 ) {
     let CopyPlan { chunk, epoch, len, target, .. } = *copy;
     let (source, moves) = (copy.sources.first().copied(), copy.why.moves());
-    if moves && namenode.term.board.defers_move(source, target, Instant::now()) {
+    if moves && namenode.term.repair_state.defers_move(source, target, Instant::now()) {
         return;
     }
     let expires = Timestamp { secs: clock.secs + CAPABILITY_SECS, ..clock };
@@ -231,6 +231,6 @@ fn order_copy(
     if namenode.term.orders.push(target, Placer::with_class(order, class)) {
         info!(%chunk, node = %target, reason = %copy.why, "replica copy scheduled");
         let flight = CopyInFlight { source, len, since: Instant::now(), moves, rebuilds: false };
-        namenode.term.board.copy_ordered(chunk, target, flight);
+        namenode.term.repair_state.copy_ordered(chunk, target, flight);
     }
 }

@@ -28,7 +28,7 @@ impl Worker for ReturnedReplicas {
     const FAILURE: &'static str = "cannot look for replicas that have returned";
 
     async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
-        let troubles = namenode.term.board.troubles();
+        let troubles = namenode.term.repair_state.troubles();
         if !troubles.is_empty() {
             let me = namenode.clone();
             let found = namenode.read_long(move |view| returned(&me, view, troubles)).await?;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_console::CutOff;
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::state::rows;
 use dfs_proto::SessionId;
 use tokio::time::Instant;
@@ -73,7 +73,7 @@ async fn expire(namenode: &Namenode) {
             Err(error) => super::log_retry("cannot replay the journal of a session", &error),
         }
     }
-    namenode.term.board.job_is_stuck("sessions", [(super::journals::UNREADABLE, overdue)]);
+    namenode.term.repair_state.job_is_stuck("sessions", [(super::journals::UNREADABLE, overdue)]);
     sessions.truncate(SESSIONS_MAX);
     if sessions.is_empty() {
         return;
@@ -88,7 +88,7 @@ async fn expire(namenode: &Namenode) {
         }
     }
     let mounts: Vec<_> = sessions.iter().map(|session| describe_mount(namenode, *session)).collect();
-    match namenode.propose(Body::ExpireSessions { sessions: sessions.clone() }).await {
+    match namenode.propose(Command::ExpireSessions { sessions: sessions.clone() }).await {
         Ok(_) => sessions.into_iter().zip(mounts).for_each(|(session, mount)| expired(namenode, session, mount)),
         Err(error) => super::log_retry("cannot expire sessions", &error),
     }

@@ -1,14 +1,14 @@
-//! Deletes the pre-images that no snapshot needs. `dfs_meta::past` finds them.
+//! Deletes the pre-images that no snapshot needs. `dfs_meta::pre_images` finds them.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::Body;
-use dfs_meta::machine::past::sweep::Uncovered;
-use dfs_meta::machine::past::{self, Swept};
+use dfs_meta::Command;
+use dfs_meta::machine::pre_images::sweep::Uncovered;
+use dfs_meta::machine::pre_images::{self, Swept};
 use dfs_meta::state::rows;
 use dfs_proto::WireError;
-use dfs_proto::limits::PAST_FORGOTTEN_MAX;
+use dfs_proto::limits::PRE_IMAGES_FORGOTTEN_MAX;
 use tokio::sync::Notify;
 use tracing::info;
 
@@ -46,11 +46,12 @@ impl Worker for Sweeper {
             }
             (None, _) => return Ok(Step::Idle),
         };
-        let page = move |view: &dyn dfs_meta::View| Ok((past::needless(view, PAST_FORGOTTEN_MAX, &mut at)?, at));
+        let page =
+            move |view: &dyn dfs_meta::View| Ok((pre_images::needless(view, PRE_IMAGES_FORGOTTEN_MAX, &mut at)?, at));
         let ((keys, is_last), at) = namenode.read_long(page).await?;
         let forgotten = forgotten + keys.len();
         if is_last || !keys.is_empty() {
-            namenode.propose(Body::ForgetPast { keys, swept: is_last.then_some(removed) }).await?;
+            namenode.propose(Command::ForgetPreImages { keys, swept: is_last.then_some(removed) }).await?;
         }
         if is_last {
             info!(target: "audit", rows = forgotten, "cleaned up the metadata of removed snapshots");
@@ -74,9 +75,9 @@ impl Worker for Trimmer {
         // After a failure, the next step begins a full pass.
         let mut at = std::mem::take(&mut self.0);
         let ((keys, is_last), at) =
-            namenode.read_long(move |view| Ok((at.page(view, PAST_FORGOTTEN_MAX)?, at))).await?;
+            namenode.read_long(move |view| Ok((at.page(view, PRE_IMAGES_FORGOTTEN_MAX)?, at))).await?;
         if !keys.is_empty() {
-            namenode.propose(Body::ForgetPast { keys, swept: None }).await?;
+            namenode.propose(Command::ForgetPreImages { keys, swept: None }).await?;
         }
         self.0 = at;
         Ok(if is_last { Step::Idle } else { Step::Busy })

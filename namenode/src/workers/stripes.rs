@@ -13,7 +13,7 @@ use dfs_meta::inspect::health::Known;
 use dfs_meta::machine::chunk_keys::ChunkKeys;
 use dfs_meta::machine::stripes::{self, StripeCommand};
 use dfs_meta::state::rows::{self, ChunkRow};
-use dfs_meta::{Body, Fault, View};
+use dfs_meta::{Command, Fault, View};
 use dfs_planner::erasure::{self, DueCursor};
 use dfs_planner::placement::{NodeView, Wanted};
 use dfs_planner::repair::CopyPlan;
@@ -101,7 +101,7 @@ impl FirstSeen {
 async fn step(namenode: &Arc<Namenode>, memory: &mut Memory) -> Result<(), WireError> {
     if namenode.read(rows::stripe_counts)? == StripeCounts::default() {
         *namenode.encodings.blocked.lock() = None;
-        namenode.term.board.job_is_stuck(JOB, []);
+        namenode.term.repair_state.job_is_stuck(JOB, []);
         return Ok(());
     }
     let (me, mut taken) = (namenode.clone(), std::mem::take(memory));
@@ -109,13 +109,13 @@ async fn step(namenode: &Arc<Namenode>, memory: &mut Memory) -> Result<(), WireE
     ((commands, to_replicate), *memory) =
         namenode.read_long(move |view| Ok((pass(&me, view, &mut taken)?, taken))).await?;
     for chunks in to_replicate.chunks(stripes::SET_CODING_MAX) {
-        namenode.propose(Body::SetCoding { chunks: chunks.to_vec(), scheme: None }).await?;
+        namenode.propose(Command::SetCoding { chunks: chunks.to_vec(), scheme: None }).await?;
     }
     let creates_parity = commands.iter().any(|command| matches!(command, StripeCommand::Begin { .. }));
     let _turn = if creates_parity { crate::server::placement::chunk_id_turn(namenode).await } else { None };
     // Together, so that they share log entries.
     let proposals = commands.into_iter().map(|command| async move {
-        match namenode.propose(Body::Stripe(command.clone())).await {
+        match namenode.propose(Command::Stripe(command.clone())).await {
             Ok(_) => {
                 log(&command);
                 namenode.encodings.wanted.notify_one();
@@ -172,9 +172,9 @@ fn pass(
     let (ids, now) = (namenode.datanodes(view)?, Instant::now());
     let key = signing_key(namenode, view)?.filter(|_| namenode.nodes.have_had_their_say(&ids, now));
     let Some(key) = key else { return Ok(Default::default()) };
-    let nodes = namenode.nodes.for_placement(&ids, &rows::duties(view)?, now);
+    let nodes = namenode.nodes.for_placement(&ids, &rows::admin_states(view)?, now);
     let live = |node| namenode.liveness(node) == Liveness::Live;
-    let bad = |chunk, node| namenode.term.board.is_bad(chunk, node);
+    let bad = |chunk, node| namenode.term.repair_state.is_bad(chunk, node);
     let mut pass = Pass {
         namenode,
         view,
@@ -198,7 +198,7 @@ fn pass(
     pass.dissolve_outdated()?;
     pass.begin()?;
     pass.spread()?;
-    namenode.term.board.job_is_stuck(JOB, pass.stuck);
+    namenode.term.repair_state.job_is_stuck(JOB, pass.stuck);
     Ok((pass.commands, pass.to_replicate))
 }
 
@@ -216,15 +216,15 @@ impl Pass<'_> {
     /// The good replicas that their datanodes have reported as sealed on their disks, or have verified recently. The
     /// loss of any chunk makes its whole digest shard differ, so the datanode is then asked to verify this one.
     fn confirmed(&mut self, chunk: ChunkId, row: &ChunkRow) -> Result<Vec<NodeId>, Fault> {
-        let TermState { board, orders, reports, .. } = &self.namenode.term;
+        let TermState { repair_state, orders, reports, .. } = &self.namenode.term;
         let (mut confirmed, shard) = (Vec::new(), digest_shard(chunk));
         for node in row.replicas.iter().copied() {
             if !self.is_good(chunk, node) {
                 continue;
             }
-            if self.agreement.holds(node, shard)? || board.was_read_lately(chunk, node) {
+            if self.agreement.holds(node, shard)? || repair_state.was_read_lately(chunk, node) {
                 confirmed.push(node);
-            } else if reports.goes_on_differing(node, shard, self.now) && board.may_ask(chunk, node, self.now) {
+            } else if reports.goes_on_differing(node, shard, self.now) && repair_state.may_ask(chunk, node, self.now) {
                 orders.push(node, Order::Verify { chunk, epoch: row.epoch, len: row.len });
             }
         }
@@ -233,15 +233,15 @@ impl Pass<'_> {
 
     /// Orders a copy of a member, unless the target is receiving or deleting it, or the copy `may_wait` for a rest.
     fn copy(&self, chunk: ChunkId, target: NodeId, may_wait: bool) -> Result<(), Fault> {
-        let TermState { board, orders, .. } = &self.namenode.term;
-        let is_busy = board.copy_under_way(chunk, target) || board.is_being_deleted(chunk, target);
+        let TermState { repair_state, orders, .. } = &self.namenode.term;
+        let is_busy = repair_state.copy_under_way(chunk, target) || repair_state.is_being_deleted(chunk, target);
         let Some(row) = rows::chunk(self.view, chunk)?.filter(|_| !is_busy) else { return Ok(()) };
         let mut sources = Vec::new();
         for node in row.replicas.iter().copied().filter(|node| self.is_good(chunk, *node)) {
             sources.extend(rows::datanode(self.view, node)?.map(|known| ReplicaAt { node, addr: known.addr }));
         }
         let Some(source) = sources.first().map(|source| source.node) else { return Ok(()) };
-        if may_wait && board.defers_move(Some(source), target, self.now) {
+        if may_wait && repair_state.defers_move(Some(source), target, self.now) {
             return Ok(());
         }
         let clock = self.namenode.consensus.now();
@@ -251,7 +251,7 @@ impl Pass<'_> {
             info!(%chunk, node = %target, reason = "keeping a stripe apart", "replica copy scheduled");
             let flight =
                 CopyInFlight { source: Some(source), len: row.len, since: self.now, moves: true, rebuilds: false };
-            board.copy_ordered(chunk, target, flight);
+            repair_state.copy_ordered(chunk, target, flight);
         }
         Ok(())
     }
@@ -273,7 +273,8 @@ pub fn ticket(
     let hash = stripe.members.iter().find(|member| member.chunk == chunk).map(|member| member.hash);
     let hash = hash.filter(|_| stripe.state != StripeState::Encoding);
     let (Some(hash), Some(key)) = (hash, signing_key(namenode, view)?) else { return Ok(None) };
-    let is_good = |member, node| namenode.liveness(node) == Liveness::Live && !namenode.term.board.is_bad(member, node);
+    let is_good =
+        |member, node| namenode.liveness(node) == Liveness::Live && !namenode.term.repair_state.is_bad(member, node);
     let mut layout = erasure::layout(view, &stripe, &is_good)?;
     let sources = layout.members.iter().filter(|member| member.chunk != chunk && !member.replicas.is_empty());
     if sources.count() < stripe.data().len() {
@@ -300,7 +301,7 @@ pub fn order_rebuild(namenode: &Namenode, view: &dyn View, copy: &CopyPlan) -> R
             moves: false,
             rebuilds: true,
         };
-        namenode.term.board.copy_ordered(chunk, target, flight);
+        namenode.term.repair_state.copy_ordered(chunk, target, flight);
     }
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::inspect::purge::{self, Reached};
 use dfs_meta::state::rows;
 use dfs_planner::retention::purging::EarlyPurge;
@@ -67,7 +67,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
             scarce = 0;
             continue;
         }
-        match is_room_scarce(&namenode) {
+        match is_space_scarce(&namenode) {
             Ok(true) => scarce = (scarce + 1).min(u64::BITS - 1),
             _ => scarce = 0,
         }
@@ -79,12 +79,12 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
 }
 
 /// Whether space is scarce on the datanodes, or on this namenode, which stores the rows of the trash.
-fn is_room_scarce(namenode: &Arc<Namenode>) -> Result<bool, WireError> {
+fn is_space_scarce(namenode: &Arc<Namenode>) -> Result<bool, WireError> {
     let (nodes, copies) = namenode.read(|view| {
-        let nodes = namenode.nodes.for_repair(&namenode.datanodes(view)?, &rows::duties(view)?, Instant::now());
+        let nodes = namenode.nodes.for_repair(&namenode.datanodes(view)?, &rows::admin_states(view)?, Instant::now());
         Ok((nodes, rows::config(view)?.map_or(0, |config| config.default_replication)))
     })?;
-    Ok(trash::is_room_scarce(&nodes, copies) || namenode.process.reserve.is_short())
+    Ok(trash::is_space_scarce(&nodes, copies) || namenode.process.reserve.is_short())
 }
 
 /// Purges everything that is due now.
@@ -117,12 +117,12 @@ async fn pass(
             }
             if !entries.is_empty() {
                 info!(target: "audit", entries = entries.len(), kept_s, "purging trash entries");
-                namenode.propose(Body::EmptyTrash { entries }).await?;
+                namenode.propose(Command::EmptyTrash { entries }).await?;
             }
             last = due;
         }
     }
-    namenode.term.board.job_is_stuck("trash", [(HELD, early.held)]);
+    namenode.term.repair_state.job_is_stuck("trash", [(HELD, early.held)]);
     Ok(())
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::state::rows::truncations::{TruncationRow, truncations};
 use dfs_proto::{ErrorKind, InodeId, WireError};
 
@@ -23,9 +23,9 @@ impl Worker for Truncations {
         let (mut stalled, mut next) = (namenode.read(truncations)?, Step::Idle);
         stalled.retain(|row| self.0.contains(row));
         for (inode, _) in stalled {
-            match namenode.propose(Body::ContinueTruncation(inode)).await {
+            match namenode.propose(Command::ContinueTruncation(inode)).await {
                 Ok(_) => next = Step::Busy,
-                Err(error) if error.kind == ErrorKind::Private => {}
+                Err(error) if error.kind == ErrorKind::Delegated => {}
                 Err(error) => return Err(error),
             }
         }

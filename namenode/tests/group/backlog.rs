@@ -1,7 +1,7 @@
 //! Repair with more affected chunks than one pass of the repair worker holds.
 
 use dfs_proto::limits::{ALLOCATE_MAX, COMMIT_CHUNKS_MAX};
-use dfs_proto::msg::admin::{AdminRequest, DutyChange, Liveness};
+use dfs_proto::msg::admin::{AdminRequest, AdminStateChange, Liveness};
 use dfs_proto::msg::meta::{ChunkCommit, FileCommit, MetaReply, MetaRequest, NewNode, Op, OpReply};
 use dfs_proto::{Caller, Extent, NodeId, RequestId};
 
@@ -35,8 +35,14 @@ fn a_large_node_in_maintenance_does_not_stop_the_repair_of_newer_chunks() {
         while chunks.len() < COMMIT_CHUNKS_MAX {
             let id = next_id();
             let op = Op::AllocateChunks { count: ALLOCATE_MAX, replication: 3, avoid: Vec::new() };
-            let request =
-                MetaRequest::Mutate { id, acked_below: id.number, caller: Caller::ROOT, op, life: None, hadoop: None };
+            let request = MetaRequest::Mutate {
+                id,
+                acked_below: id.number,
+                caller: Caller::ROOT,
+                op,
+                cache_stream: None,
+                hadoop: None,
+            };
             let reply = client.ask_leader(&request).unwrap();
             let MetaReply::Mutated(OpReply::Chunks(new)) = reply else { panic!("no chunks") };
             for at in new {
@@ -51,8 +57,8 @@ fn a_large_node_in_maintenance_does_not_stop_the_repair_of_newer_chunks() {
         datanodes.iter_mut().for_each(|node| node.beat(0));
     }
 
-    let (node, change) = (NodeId(datanodes.remove(0).id), DutyChange::Maintenance { for_ms: 3_600_000 });
-    client.ask_leader(&MetaRequest::Admin(AdminRequest::ChangeDuty { node, change, dry_run: false })).unwrap();
+    let (node, change) = (NodeId(datanodes.remove(0).id), AdminStateChange::Maintenance { for_ms: 3_600_000 });
+    client.ask_leader(&MetaRequest::Admin(AdminRequest::ChangeAdminState { node, change, dry_run: false })).unwrap();
     datanodes.push(Datanode::new(&group, 14));
     let file = write_file(&client, &mut datanodes);
     datanodes[2] = Datanode::new(&group, 15);

@@ -31,7 +31,7 @@ fn mostly_dead(client: &Client<'_>, session: SessionId, datanodes: &mut [Datanod
 /// The new chunk in the datanode's last compaction order.
 fn ordered(node: &Datanode<'_>) -> Option<ChunkId> {
     node.orders.iter().rev().find_map(|order| match order {
-        Order::Gather { chunk, .. } => Some(*chunk),
+        Order::Compact { chunk, .. } => Some(*chunk),
         _ => None,
     })
 }
@@ -42,14 +42,14 @@ fn beat(client: &Client<'_>, datanodes: &mut [Datanode<'_>]) {
 }
 
 #[test]
-fn what_lives_in_a_mostly_dead_chunk_is_gathered_and_the_old_one_goes() {
+fn what_lives_in_a_mostly_dead_chunk_is_compacted_and_the_old_one_goes() {
     let group = group(1);
     let client = group.client(Role::Client, 100);
     let mut datanodes = datanodes(&group);
     let file = mostly_dead(&client, client.open_session().session, &mut datanodes);
     let old = file.chunk.chunk;
     // One datanode is slow, and no extent is relocated until it has answered.
-    datanodes[2].gathers = None;
+    datanodes[2].compacts = None;
     until("all are told to gather the chunk", || {
         beat(&client, &mut datanodes);
         datanodes.iter().all(|node| ordered(node).is_some()).then_some(())
@@ -58,7 +58,7 @@ fn what_lives_in_a_mostly_dead_chunk_is_gathered_and_the_old_one_goes() {
     assert_eq!(info(&client, file.inode).chunks[0].chunk, old);
     assert_eq!(client.status(0).unwrap().compaction.under_way, 1);
 
-    datanodes[2].gathers = Some(Ok(7));
+    datanodes[2].compacts = Some(Ok(7));
     until("the file is in the new chunk and the old one is gone", || {
         beat(&client, &mut datanodes);
         let moved = info(&client, file.inode).chunks[0].chunk == new;
@@ -79,13 +79,13 @@ fn what_lives_in_a_mostly_dead_chunk_is_gathered_and_the_old_one_goes() {
 }
 
 #[test]
-fn a_gathering_that_fails_or_differs_is_given_up_and_nothing_is_lost() {
+fn a_compaction_that_fails_or_differs_is_given_up_and_nothing_is_lost() {
     for answer in [Err("the disk is full".to_string()), Ok(8)] {
         let group = group(1);
         let client = group.client(Role::Client, 100);
         let mut datanodes = datanodes(&group);
         let file = mostly_dead(&client, client.open_session().session, &mut datanodes);
-        datanodes[1].gathers = Some(answer.clone());
+        datanodes[1].compacts = Some(answer.clone());
         until("the chunk that was to be gathered is deleted again", || {
             beat(&client, &mut datanodes);
             let new = ordered(&datanodes[0])?;
@@ -109,7 +109,7 @@ fn the_next_leader_goes_on_with_a_compaction() {
         let mut datanodes = datanodes(&group);
         let file = mostly_dead(&client, client.open_session().session, &mut datanodes);
         (old, inode) = (file.chunk.chunk, file.inode);
-        datanodes.iter_mut().for_each(|node| node.gathers = None);
+        datanodes.iter_mut().for_each(|node| node.compacts = None);
         new = until("all are told to gather the chunk", || {
             beat(&client, &mut datanodes);
             datanodes.iter().map(ordered).min().flatten()

@@ -5,12 +5,16 @@ use std::net::UdpSocket;
 
 use dfs_proto::chunk::{digest_shard, replica_digest};
 use dfs_proto::limits::DIGEST_SHARDS;
-use dfs_proto::msg::admin::{AdminReply, AdminRequest, DatanodeStatus, Duty, DutyChange, DutyPlan, FileInfo, Liveness};
+use dfs_proto::msg::admin::{
+    AdminReply, AdminRequest, AdminState, AdminStateChange, AdminStatePlan, DatanodeStatus, FileInfo, Liveness,
+};
 use dfs_proto::msg::meta::{ChunkCommit, ChunkLocation, FileCommit, MetaReply, MetaRequest, NewNode, Op, OpReply};
-use dfs_proto::msg::node::{Heartbeat, NodeRequest, Order, Outcome, Pace, ReplicaReport, ScrubStatus, VolumeStatus};
+use dfs_proto::msg::node::{
+    Heartbeat, NodeRequest, Order, Outcome, ReplicaReport, ScrubStatus, SyncLatency, VolumeStatus,
+};
 use dfs_proto::{
-    Access, ChunkId, Epoch, ErrorKind, Extent, InodeId, NodeId, Noted, RequestId, Role, SessionId, SetAttr, Timestamp,
-    WireError,
+    Access, ChunkId, Epoch, ErrorKind, Extent, FoundRecord, InodeId, NodeId, RequestId, Role, SessionId, SetAttr,
+    Timestamp, WireError,
 };
 
 use dfs_rpc::RpcError;
@@ -32,12 +36,12 @@ pub struct Datanode<'g> {
     /// The length that its disk has kept of each unsealed chunk.
     kept: u32,
     /// Its answer to a compaction order. With `None`, it does not answer.
-    pub gathers: Option<Result<u64, String>>,
+    pub compacts: Option<Result<u64, String>>,
     /// The records in its replica of a journal.
-    pub notes: Vec<Noted>,
+    pub records: Vec<FoundRecord>,
     /// Every order that it has received.
     pub orders: Vec<Order>,
-    pace: Pace,
+    sync_latency: SyncLatency,
     scanned: bool,
     /// The free space of its 100 GiB disk.
     pub free_gib: u64,
@@ -54,10 +58,10 @@ impl<'g> Datanode<'g> {
             unsealed: BTreeMap::new(),
             outcomes: Vec::new(),
             kept: u32::MAX,
-            gathers: Some(Ok(7)),
-            notes: Vec::new(),
+            compacts: Some(Ok(7)),
+            records: Vec::new(),
             orders: Vec::new(),
-            pace: Pace::default(),
+            sync_latency: SyncLatency::default(),
             scanned: true,
             free_gib: 90,
         }
@@ -94,7 +98,7 @@ impl<'g> Datanode<'g> {
             skew: None,
             scrub: ScrubStatus::default(),
             rack: String::new(),
-            pace: self.pace,
+            sync_latency: self.sync_latency,
         }
     }
 
@@ -138,7 +142,7 @@ impl<'g> Datanode<'g> {
                     false if self.kept < *len => Outcome::Short { chunk: *chunk, epoch: *epoch, len: self.kept },
                     false => Outcome::Bad { chunk: *chunk, epoch: *epoch, reason: "missing".into() },
                 }),
-                Order::Gather { chunk, epoch, pieces, sources } => {
+                Order::Compact { chunk, epoch, pieces, sources } => {
                     for source in sources {
                         let good =
                             source.capability.check(&reply.keys, source.chunk, Access::Read, Timestamp::default());
@@ -146,18 +150,19 @@ impl<'g> Datanode<'g> {
                         assert_eq!(source.replicas.len(), 3);
                     }
                     let (chunk, epoch) = (*chunk, *epoch);
-                    match self.gathers.clone() {
+                    match self.compacts.clone() {
                         Some(Ok(hash)) => {
                             self.sealed.insert(chunk, (epoch, pieces.iter().map(|piece| piece.len).sum()));
-                            self.outcomes.push(Outcome::Gathered { chunk, epoch, hash });
+                            self.outcomes.push(Outcome::Compacted { chunk, epoch, hash });
                         }
-                        Some(Err(reason)) => self.outcomes.push(Outcome::GatherFailed { chunk, epoch, reason }),
+                        Some(Err(reason)) => self.outcomes.push(Outcome::CompactionFailed { chunk, epoch, reason }),
                         None => {}
                     }
                 }
                 Order::EndJournal { chunk, epoch, version } => {
-                    let notes = self.notes.iter().filter(|noted| noted.note.version >= *version).cloned().collect();
-                    self.outcomes.push(Outcome::JournalEnded { chunk: *chunk, epoch: *epoch, notes, fault: None });
+                    let records =
+                        self.records.iter().filter(|found| found.record.version >= *version).cloned().collect();
+                    self.outcomes.push(Outcome::JournalEnded { chunk: *chunk, epoch: *epoch, records, fault: None });
                 }
                 Order::EndAppends { .. } | Order::Scrub { .. } => {}
                 Order::Encode { .. } | Order::CheckStripe { .. } | Order::Rebuild { .. } => {}
@@ -605,7 +610,7 @@ fn writers_leave_a_slow_datanode_and_new_chunks_go_elsewhere() {
         node.orders.iter().filter_map(chunk).collect()
     };
     for node in &mut datanodes {
-        node.pace = Pace { syncs: 20, sync_ms: if node.id == 11 { 300 } else { 4 } };
+        node.sync_latency = SyncLatency { syncs: 20, sync_ms: if node.id == 11 { 300 } else { 4 } };
     }
     let affected: BTreeSet<ChunkId> = chunks.iter().filter(|chunk| on(chunk, 11)).map(|chunk| chunk.chunk).collect();
     until("its writers are asked to go on elsewhere", || {
@@ -631,20 +636,25 @@ fn writers_leave_a_slow_datanode_and_new_chunks_go_elsewhere() {
     assert!(on(&again[0], 11), "{again:?}");
 }
 
-fn change_duty(admin: &Client<'_>, node: u64, change: DutyChange, dry_run: bool) -> Result<DutyPlan, WireError> {
-    let request = AdminRequest::ChangeDuty { node: NodeId(node), change, dry_run };
+fn change_admin_state(
+    admin: &Client<'_>,
+    node: u64,
+    change: AdminStateChange,
+    dry_run: bool,
+) -> Result<AdminStatePlan, WireError> {
+    let request = AdminRequest::ChangeAdminState { node: NodeId(node), change, dry_run };
     match admin.ask_leader(&MetaRequest::Admin(request))? {
         MetaReply::Admin(reply) => match *reply {
-            AdminReply::DutyPlan(plan) => Ok(*plan),
+            AdminReply::AdminStatePlan(plan) => Ok(*plan),
             other => panic!("{other:?}"),
         },
         other => panic!("{other:?}"),
     }
 }
 
-fn duty(client: &Client<'_>, node: u64) -> Option<Duty> {
+fn admin_state(client: &Client<'_>, node: u64) -> Option<AdminState> {
     let status = client.status(client.leader())?;
-    status.datanodes.iter().find(|status| status.node == NodeId(node)).map(|status| status.duty)
+    status.datanodes.iter().find(|status| status.node == NodeId(node)).map(|status| status.admin_state)
 }
 
 #[test]
@@ -659,24 +669,30 @@ fn a_decommissioned_node_is_emptied_before_its_replicas_stop_counting_and_cannot
     });
     let leaver = datanodes.iter().find(|node| node.sealed.contains_key(&file.chunk.chunk)).unwrap().id;
     // A live datanode in service cannot be removed.
-    assert_eq!(change_duty(&admin, leaver, DutyChange::Remove, false).unwrap_err().kind, ErrorKind::InvalidArgument);
-    let plan = change_duty(&admin, leaver, DutyChange::Decommission, true).unwrap();
+    assert_eq!(
+        change_admin_state(&admin, leaver, AdminStateChange::Remove, false).unwrap_err().kind,
+        ErrorKind::InvalidArgument
+    );
+    let plan = change_admin_state(&admin, leaver, AdminStateChange::Decommission, true).unwrap();
     assert_eq!((plan.chunks, plan.bytes, plan.stuck, plan.lost), (1, u64::from(LEN), 0, 0));
-    assert_eq!(duty(&client, leaver), Some(Duty::Serving));
+    assert_eq!(admin_state(&client, leaver), Some(AdminState::Serving));
     // A client may not change an admin state.
-    assert_eq!(change_duty(&client, leaver, DutyChange::Decommission, false).unwrap_err().kind, ErrorKind::Forbidden);
+    assert_eq!(
+        change_admin_state(&client, leaver, AdminStateChange::Decommission, false).unwrap_err().kind,
+        ErrorKind::Forbidden
+    );
 
-    change_duty(&admin, leaver, DutyChange::Decommission, false).unwrap();
+    change_admin_state(&admin, leaver, AdminStateChange::Decommission, false).unwrap();
     until("the node is decommissioned", || {
         datanodes.iter_mut().for_each(|node| node.beat(0));
         // The row never counts fewer than three good replicas.
         let counted = live_replicas(&client, file.inode);
         assert!(counted.len() >= 3, "{counted:?}");
-        matches!(duty(&client, leaver), Some(Duty::Decommissioned { .. })).then_some(())
+        matches!(admin_state(&client, leaver), Some(AdminState::Decommissioned { .. })).then_some(())
     });
     assert!(!live_replicas(&client, file.inode).contains(&NodeId(leaver)));
 
-    change_duty(&admin, leaver, DutyChange::Remove, false).unwrap();
+    change_admin_state(&admin, leaver, AdminStateChange::Remove, false).unwrap();
     let status = client.status(client.leader()).unwrap();
     assert_eq!((status.removed, status.datanodes.len()), (vec![NodeId(leaver)], 3));
     let gone = datanodes.iter_mut().find(|node| node.id == leaver).unwrap();
@@ -714,7 +730,7 @@ fn a_decommission_goes_on_under_the_next_leader_and_can_be_cancelled() {
         let file = FileCommit { inode: attr.inode, grant, extents: vec![extent], mtime: None, append: false };
         let commit = Op::Commit { chunks: vec![seal], files: vec![file] };
         client.mutate(RequestId { session, number: 3 }, commit).unwrap();
-        let plan = change_duty(&admin, 12, DutyChange::Decommission, false).unwrap();
+        let plan = change_admin_state(&admin, 12, AdminStateChange::Decommission, false).unwrap();
         assert_eq!((plan.chunks, plan.stuck), (1, 1));
     }
     let leader = group.admin().leader();
@@ -723,11 +739,11 @@ fn a_decommission_goes_on_under_the_next_leader_and_can_be_cancelled() {
     // A namenode that has just been elected may still have to apply what was committed before it.
     let node = until("the next leader has the duty from the log, and has counted what is left", || {
         let status = client.status(client.leader())?;
-        let decommissioning = |duty| matches!(duty, Duty::Decommissioning { chunks: 1, .. });
+        let decommissioning = |admin_state| matches!(admin_state, AdminState::Decommissioning { chunks: 1, .. });
         let mut nodes = status.datanodes.into_iter();
-        nodes.find(|node| node.node == NodeId(12) && decommissioning(node.duty) && node.drain.is_some())
+        nodes.find(|node| node.node == NodeId(12) && decommissioning(node.admin_state) && node.drain.is_some())
     });
     assert_eq!(node.drain.map(|drain| (drain.chunks, drain.bytes)), Some((1, u64::from(LEN))));
-    change_duty(&admin, 12, DutyChange::Recommission, false).unwrap();
-    assert_eq!(duty(&client, 12), Some(Duty::Serving));
+    change_admin_state(&admin, 12, AdminStateChange::Recommission, false).unwrap();
+    assert_eq!(admin_state(&client, 12), Some(AdminState::Serving));
 }

@@ -4,7 +4,7 @@ use std::thread;
 
 use dfs_proto::msg::meta::{Answer, NewNode, Op, OpReply, Query};
 use dfs_proto::msg::node::Order;
-use dfs_proto::{Note, Noted, RequestId, Role, Timestamp};
+use dfs_proto::{FoundRecord, JournalRecord, RequestId, Role, Timestamp};
 
 use crate::datanodes::{Datanode, group, new_chunk};
 use crate::support::{make, until};
@@ -12,7 +12,7 @@ use crate::support::{make, until};
 /// CONSISTENCY, section 4.1: once enough replicas have answered that one of them must have synced the last write, the
 /// longest answer has every acknowledged write.
 #[test]
-fn who_looks_at_a_file_with_a_journal_that_was_left_sees_what_was_promised() {
+fn who_looks_at_a_file_with_a_journal_that_was_left_sees_what_was_acknowledged() {
     let group = group();
     let client = group.client(Role::Client, 100);
     let mut datanodes: Vec<_> = (11..=13).map(|id| Datanode::new(&group, id)).collect();
@@ -29,10 +29,11 @@ fn who_looks_at_a_file_with_a_journal_that_was_left_sees_what_was_promised() {
     client.mutate(next_id(), Op::BeginJournal { inode: attr.inode, grant, chunk: chunk.chunk }).unwrap();
     client.mutate(next_id(), Op::CloseSession).unwrap();
 
-    let note = |len| Note { version: attr.version, mtime: Timestamp { secs: 7, nanos: 0 }, ranges: vec![(100, len)] };
-    let notes = [Noted { note: note(50), at: 60 }, Noted { note: note(900), at: 200 }];
-    datanodes[0].notes = notes[..1].to_vec();
-    datanodes[1].notes = notes.to_vec();
+    let record =
+        |len| JournalRecord { version: attr.version, mtime: Timestamp { secs: 7, nanos: 0 }, ranges: vec![(100, len)] };
+    let records = [FoundRecord { record: record(50), at: 60 }, FoundRecord { record: record(900), at: 200 }];
+    datanodes[0].records = records[..1].to_vec();
+    datanodes[1].records = records.to_vec();
     // One of the three datanodes is down, so both others must answer.
     datanodes.truncate(2);
     thread::scope(|scope| {

@@ -2,6 +2,7 @@
 
 mod backlog;
 mod balance;
+mod caching;
 mod catching_up;
 mod classes;
 mod compaction;
@@ -15,7 +16,6 @@ mod membership;
 mod opens;
 mod reach;
 mod recovery;
-mod remembering;
 mod support;
 
 use dfs_proto::msg::admin::AdminRequest;

@@ -163,7 +163,8 @@ fn a_removal_that_nobody_waits_for_any_more_still_keeps_others_from_opening_the_
     {
         let client = group.client(Role::Client, 100);
         let (id, op) = (request(a.session, 2), unlink("file"));
-        let remove = MetaRequest::Mutate { id, acked_below: 0, caller: Caller::ROOT, op, life: None, hadoop: None };
+        let remove =
+            MetaRequest::Mutate { id, acked_below: 0, caller: Caller::ROOT, op, cache_stream: None, hadoop: None };
         let refused = client.ask_for(leader, &remove, Duration::from_secs(30));
         assert!(matches!(&refused, Err(RpcError::Refused(error)) if error.kind == ErrorKind::Timeout), "{refused:?}");
         let query = Query::Open { inode: file, read: true, write: false };

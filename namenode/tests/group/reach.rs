@@ -66,7 +66,7 @@ fn the_status_of_many_disks_is_read_in_pages() {
             skew: None,
             scrub: Default::default(),
             rack: String::new(),
-            pace: Default::default(),
+            sync_latency: Default::default(),
         };
         let datanode = group.client(Role::Datanode, id);
         until("the datanode is registered", || datanode.heartbeat(0, heartbeat.clone()).filter(|reply| reply.leading));

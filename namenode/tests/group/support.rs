@@ -331,13 +331,13 @@ impl Client<'_> {
     }
 
     /// Opens a session's cache stream, and also returns the stream's number.
-    pub fn watch(&self, session: SessionId) -> Result<(u64, SendStream, RecvStream), RpcError> {
+    pub fn open_cache_stream(&self, session: SessionId) -> Result<(u64, SendStream, RecvStream), RpcError> {
         let target = self.target(self.leader());
         let opened = async {
             let (mut send, mut recv) = self.pool.get(&target).await?.open().await?;
-            send.send(&MetaRequest::WatchStream { session }).await?;
+            send.send(&MetaRequest::OpenCacheStream { session }).await?;
             match recv.recv::<Result<ServiceReply, WireError>>().await?.map_err(RpcError::Refused)? {
-                ServiceReply::Watching { life } => Ok((life, send, recv)),
+                ServiceReply::CacheStreamOpened { cache_stream } => Ok((cache_stream, send, recv)),
                 other => panic!("{other:?}"),
             }
         };
@@ -434,7 +434,8 @@ impl Client<'_> {
     }
 
     pub fn mutate(&self, id: RequestId, op: Op) -> Result<OpReply, WireError> {
-        let request = MetaRequest::Mutate { id, acked_below: 0, caller: Caller::ROOT, op, life: None, hadoop: None };
+        let request =
+            MetaRequest::Mutate { id, acked_below: 0, caller: Caller::ROOT, op, cache_stream: None, hadoop: None };
         self.ask_leader(&request).map(|reply| match reply {
             MetaReply::Mutated(reply) => reply,
             other => panic!("{other:?}"),

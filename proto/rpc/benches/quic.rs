@@ -32,7 +32,7 @@ fn endpoint(server: Option<ServerConfig>) -> Endpoint {
     socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
     let mut config = EndpointConfig::default();
     config.grease_quic_bit(false).max_udp_payload_size(dfs_rpc::PACKET_MAX).unwrap();
-    Endpoint::new(config, server, socket.into(), dfs_rpc::surroundings()).unwrap()
+    Endpoint::new(config, server, socket.into(), dfs_rpc::quic_runtime()).unwrap()
 }
 
 fn transport(packet: u16) -> Arc<TransportConfig> {

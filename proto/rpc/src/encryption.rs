@@ -19,7 +19,7 @@ use tracing::info;
 use self::command::{OUTPUT_MAX, Shell};
 use self::key::{Commands, DataKey};
 use crate::certificate::rename_over;
-use crate::home::{Home, HomeError, IDENTITY};
+use crate::data_dir::{DataDir, DataDirError, IDENTITY};
 use crate::small_file;
 
 pub use protection::protection;
@@ -104,14 +104,14 @@ impl Encryption {
     }
 
     /// Whether encryption is configured, but the directory is not encrypted.
-    pub fn is_missing_in(&self, home: &Home) -> bool {
-        self.0.is_some() && !home.is_encrypted
+    pub fn is_missing_in(&self, data_dir: &DataDir) -> bool {
+        self.0.is_some() && !data_dir.is_encrypted
     }
 
     /// Gives an unencrypted directory an empty encrypted part. The caller has checked that it holds no data.
-    pub fn convert(&self, mut home: Home, me: PeerIdentity) -> io::Result<Home> {
-        let key = self.new_key(home.path()).map_err(io::Error::other)?;
-        home.identify(me, key.as_ref()).map(|()| home)
+    pub fn convert(&self, mut data_dir: DataDir, me: PeerIdentity) -> io::Result<DataDir> {
+        let key = self.new_key(data_dir.path()).map_err(io::Error::other)?;
+        data_dir.identify(me, key.as_ref()).map(|()| data_dir)
     }
 
     fn new_key(&self, dir: &Path) -> Result<Option<NewKey>, EncryptionError> {
@@ -122,7 +122,7 @@ impl Encryption {
 
     /// Gives the kernel the key of a directory, if the directory is encrypted and the kernel lacks the key.
     pub fn unlock(&self, dir: &Path) -> Result<(), EncryptionError> {
-        // `Home::open` reports a missing or damaged identity.
+        // `DataDir::open` reports a missing or damaged identity.
         if !is_encrypted(dir).unwrap_or(false) {
             return Ok(());
         }
@@ -163,11 +163,11 @@ impl Encryption {
 }
 
 impl Prepared {
-    /// As [`Home::create_or_open`].
-    pub fn create_or_open(self, dir: &Path, me: PeerIdentity) -> Result<Home, HomeError> {
+    /// As [`DataDir::create_or_open`].
+    pub fn create_or_open(self, dir: &Path, me: PeerIdentity) -> Result<DataDir, DataDirError> {
         match self {
-            Prepared::Existing => Home::open(dir, me),
-            Prepared::New(key) => Home::create_or_open_with(dir, me, key.as_ref()),
+            Prepared::Existing => DataDir::open(dir, me),
+            Prepared::New(key) => DataDir::create_or_open_with(dir, me, key.as_ref()),
         }
     }
 }
@@ -195,15 +195,15 @@ impl NewKey {
     }
 }
 
-impl Home {
+impl DataDir {
     /// Where the node keeps its data: the directory itself, or its encrypted part.
     pub fn contents(&self) -> PathBuf {
         if self.is_encrypted { self.path().join(CONTENTS) } else { self.path().to_owned() }
     }
 }
 
-pub fn is_encrypted(dir: &Path) -> Result<bool, HomeError> {
-    crate::home::read_identity(dir).map(|file| file.is_encrypted())
+pub fn is_encrypted(dir: &Path) -> Result<bool, DataDirError> {
+    crate::data_dir::read_identity(dir).map(|file| file.is_encrypted())
 }
 
 /// Whether the kernel lacks the key of a directory. Fails unless the directory is encrypted.

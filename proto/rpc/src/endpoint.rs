@@ -14,9 +14,9 @@ use quinn::VarInt;
 
 use crate::error::RpcError;
 use crate::extras::Extras;
-use crate::near::Near;
 use crate::network::Network;
 use crate::parallelism::parallelism;
+use crate::same_host::SameHostRoute;
 use crate::stream::{RecvStream, SendStream, counted_in};
 use crate::tls::Tls;
 use crate::trust::Trust;
@@ -239,7 +239,7 @@ pub struct Connection {
     peer: PeerIdentity,
     plane: Plane,
     release: Release,
-    near: Arc<Near>,
+    same_host: Arc<SameHostRoute>,
     handshake: Arc<Handshake>,
     /// Each clone holds it, and so does each stream that this side has opened.
     users: Arc<()>,
@@ -286,7 +286,16 @@ impl Connection {
             Line::Memory(_) => u64::MAX,
         };
         let handshake = Arc::new(Handshake { peer: validity, peer_certified_ms, own_issuer, trust: tls.trust.clone() });
-        Connection { line, peer, plane, release, near: Arc::default(), handshake, users: Arc::default(), extras: None }
+        Connection {
+            line,
+            peer,
+            plane,
+            release,
+            same_host: Arc::default(),
+            handshake,
+            users: Arc::default(),
+            extras: None,
+        }
     }
 
     pub(crate) fn with_extras(self, extras: Extras) -> Connection {
@@ -334,8 +343,8 @@ impl Connection {
         Arc::strong_count(&self.users) > 1 || self.extras().is_some_and(|extras| extras.is_in_use())
     }
 
-    pub(crate) fn near(&self) -> &Near {
-        &self.near
+    pub(crate) fn same_host(&self) -> &SameHostRoute {
+        &self.same_host
     }
 
     pub fn peer(&self) -> PeerIdentity {
@@ -411,7 +420,7 @@ impl Connection {
     /// Whether the peer's address belongs to this machine.
     pub fn is_local(&self) -> bool {
         match &self.line {
-            Line::Quic(_) => self.near.is_local(self.peer_ip()),
+            Line::Quic(_) => self.same_host.is_local(self.peer_ip()),
             Line::Memory(line) => line.is_local(),
         }
     }

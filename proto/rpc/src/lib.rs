@@ -11,6 +11,7 @@ mod certificate;
 pub mod cold;
 pub mod config_file;
 mod congestion;
+pub mod data_dir;
 pub mod duplicates;
 pub mod encryption;
 mod endpoint;
@@ -21,13 +22,11 @@ pub mod file_lock;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 pub mod hedges;
-pub mod home;
 mod https;
 pub mod inline;
 mod local;
 pub mod memory;
 mod moment;
-mod near;
 mod network;
 pub mod node_keys;
 pub mod other_addresses;
@@ -44,6 +43,7 @@ mod relocate;
 mod roots;
 mod route;
 mod runs;
+mod same_host;
 mod serve;
 pub mod skipped_tests;
 pub mod small_file;
@@ -61,9 +61,9 @@ pub mod unsaved;
 pub mod virtual_time;
 
 pub use call::{ask, call, call_large, call_namenode, unpack};
+pub use data_dir::{DataDir, DataDirError};
 pub use endpoint::{Connection, Endpoint, Target};
 pub use error::RpcError;
-pub use home::{Home, HomeError};
 pub use https::https_config;
 pub use local::{LocalListener, LocalStream};
 pub use memory::{Fabric, Host};
@@ -78,6 +78,6 @@ pub use udp::fragment::PACKET_MAX;
 pub use virtual_time::{OtherThread, VirtualTime};
 
 /// The quinn runtime that the endpoints use, for the benchmark that measures QUIC alone.
-pub fn surroundings() -> std::sync::Arc<dyn quinn::Runtime> {
-    std::sync::Arc::new(udp::Surroundings::default())
+pub fn quic_runtime() -> std::sync::Arc<dyn quinn::Runtime> {
+    std::sync::Arc::new(udp::QuicRuntime::default())
 }

@@ -23,7 +23,7 @@ use crate::endpoint::{HANDSHAKE_DEADLINE, INCOMING_MAX, Target};
 use crate::error::RpcError;
 use crate::tls::{Tls, identity_of};
 use crate::transport::{bind_several, client_transport, server_transport};
-use crate::udp::Surroundings;
+use crate::udp::QuicRuntime;
 use crate::udp::fragment::PACKET_MAX;
 use crate::udp::shared_port::{SharedPort, SocketIds};
 
@@ -239,8 +239,8 @@ fn open(
     let (links, mut endpoints) = (SharedPort::links(id_key, sockets), Vec::new());
     for (socket, udp) in udp.into_iter().enumerate() {
         config.cid_generator(move || Box::new(SocketIds { key: id_key, socket, sockets }));
-        let surroundings = Arc::new(Surroundings::accepting(planes, links.get(socket).cloned()));
-        endpoints.push(quinn::Endpoint::new(config.clone(), server.cloned(), udp, surroundings).map_err(failed)?);
+        let quic_runtime = Arc::new(QuicRuntime::accepting(planes, links.get(socket).cloned()));
+        endpoints.push(quinn::Endpoint::new(config.clone(), server.cloned(), udp, quic_runtime).map_err(failed)?);
     }
     Ok(endpoints)
 }

@@ -71,7 +71,7 @@ impl SendStream {
     }
 
     /// Whether the stream uses the same-host transport.
-    pub fn is_near(&self) -> bool {
+    pub fn is_same_host(&self) -> bool {
         matches!(self.inner, Sending::Socket(_))
     }
 

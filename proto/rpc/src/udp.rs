@@ -4,11 +4,11 @@
 //! have run, and then sends as much as it can at once. Each connection has an `outbox` and each socket an `inbox`,
 //! which convert between quinn's packets and the kernel's datagrams.
 
+mod datagram_batch;
 pub(crate) mod fragment;
 mod inbox;
 mod outbox;
 pub(crate) mod shared_port;
-mod train;
 
 use std::io::{self, ErrorKind, IoSliceMut};
 use std::net::{SocketAddr, UdpSocket};
@@ -27,11 +27,11 @@ use crate::inline::{self, Work};
 use crate::readiness::{Readable, Room, readable};
 use crate::route;
 use crate::task_time::log_task_time;
+use datagram_batch::Head;
 use fragment::PACKET_MAX;
-use inbox::{Inbox, TRAIN_BYTES_MAX};
+use inbox::{BATCH_BYTES_MAX, Inbox};
 use outbox::{Outbox, Wire};
 use shared_port::SharedPort;
-use train::Head;
 
 /// Limits the connection whose task is running to packets that fit one datagram. quinn has no API for that, so longer
 /// packets are dropped until `until`. quinn sees a smaller path MTU, and adapts within four round trips.
@@ -41,7 +41,7 @@ pub(crate) fn cut_nothing_until(until: Instant) {
 
 /// The quinn runtime of one endpoint.
 #[derive(Default, Debug)]
-pub(crate) struct Surroundings {
+pub(crate) struct QuicRuntime {
     socket: OnceLock<Arc<Socket>>,
     /// The first task that quinn starts receives the endpoint's datagrams. Each later one drives a connection.
     has_endpoint: AtomicBool,
@@ -50,14 +50,14 @@ pub(crate) struct Surroundings {
     shared_port: Option<Arc<SharedPort>>,
 }
 
-impl Surroundings {
-    pub fn accepting(planes: &[Plane], shared_port: Option<Arc<SharedPort>>) -> Surroundings {
+impl QuicRuntime {
+    pub fn accepting(planes: &[Plane], shared_port: Option<Arc<SharedPort>>) -> QuicRuntime {
         let serves_metadata = planes.iter().any(|plane| *plane != Plane::Data);
-        Surroundings { serves_metadata, shared_port, ..Surroundings::default() }
+        QuicRuntime { serves_metadata, shared_port, ..QuicRuntime::default() }
     }
 }
 
-impl Runtime for Surroundings {
+impl Runtime for QuicRuntime {
     fn new_timer(&self, at: Instant) -> Pin<Box<dyn AsyncTimer>> {
         TokioRuntime.new_timer(at)
     }
@@ -212,9 +212,9 @@ impl Socket {
 }
 
 impl Wire for Socket {
-    fn send(&self, train: &Transmit<'_>) -> io::Result<()> {
-        inline::count_bytes(train.contents.len());
-        let sent = self.state.send((&self.inner).into(), train);
+    fn send(&self, batch: &Transmit<'_>) -> io::Result<()> {
+        inline::count_bytes(batch.contents.len());
+        let sent = self.state.send((&self.inner).into(), batch);
         if sent.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock) {
             self.is_full.store(true, Ordering::Relaxed);
         }
@@ -266,7 +266,7 @@ impl AsyncUdpSocket for Socket {
 
     /// quinn sizes each of its receive buffers for this many maximum-size packets.
     fn max_receive_segments(&self) -> usize {
-        TRAIN_BYTES_MAX.div_ceil(PACKET_MAX.into())
+        BATCH_BYTES_MAX.div_ceil(PACKET_MAX.into())
     }
 
     fn may_fragment(&self) -> bool {
@@ -298,8 +298,8 @@ mod tests {
 
     use super::*;
 
-    fn open(surroundings: &Surroundings) -> Arc<dyn AsyncUdpSocket> {
-        surroundings.wrap_udp_socket(UdpSocket::bind("127.0.0.1:0").unwrap()).unwrap()
+    fn open(quic_runtime: &QuicRuntime) -> Arc<dyn AsyncUdpSocket> {
+        quic_runtime.wrap_udp_socket(UdpSocket::bind("127.0.0.1:0").unwrap()).unwrap()
     }
 
     #[test]
@@ -317,14 +317,14 @@ mod tests {
 
     #[tokio::test]
     async fn a_connection_sends_when_all_who_are_ready_have_written() {
-        let (surroundings, order) = (Surroundings::default(), Arc::new(Mutex::new(Vec::new())));
-        let _socket = open(&surroundings);
+        let (quic_runtime, order) = (QuicRuntime::default(), Arc::new(Mutex::new(Vec::new())));
+        let _socket = open(&quic_runtime);
         let noting = |what: &'static str| {
             let order = order.clone();
             Box::pin(async move { order.lock().push(what) })
         };
-        surroundings.spawn(noting("endpoint"));
-        surroundings.spawn(noting("connection"));
+        quic_runtime.spawn(noting("endpoint"));
+        quic_runtime.spawn(noting("connection"));
         tokio::spawn(noting("answer"));
         tokio::spawn(noting("another answer")).await.unwrap();
         tokio::task::yield_now().await;
@@ -333,7 +333,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_a_connection_sends_in_one_go_arrives_in_one_piece() {
-        let (near, far) = (Surroundings::default(), Surroundings::default());
+        let (near, far) = (QuicRuntime::default(), QuicRuntime::default());
         let (socket, peer) = (open(&near), open(&far));
         let destination = peer.local_addr().unwrap();
         near.spawn(Box::pin(async {}));
@@ -359,7 +359,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_there_was_no_room_for_leaves_later_and_nobody_waits_any_more() {
-        let (near, far) = (Surroundings::default(), Surroundings::default());
+        let (near, far) = (QuicRuntime::default(), QuicRuntime::default());
         let (_, peer) = (open(&near), open(&far));
         let socket = near.socket.get().unwrap();
         let mut driver = Driver::new(Box::pin(std::future::pending()), socket.clone());
@@ -381,7 +381,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_fragment_that_completes_nothing_counts_as_work() {
-        let socket = open(&Surroundings::default());
+        let socket = open(&QuicRuntime::default());
         let first = fragment::cut(&[7; 2000], 0, 1472).next().unwrap();
         let stranger = UdpSocket::bind("127.0.0.1:0").unwrap();
         stranger.send_to(&[&first.header, first.bytes].concat(), socket.local_addr().unwrap()).unwrap();

@@ -114,7 +114,7 @@ async fn the_check_for_duplicates_hears_a_node_of_the_previous_release() {
 }
 
 #[tokio::test]
-async fn a_node_of_this_machine_without_a_door_is_reached_all_the_same() {
+async fn a_node_of_this_machine_without_a_listener_is_reached_all_the_same() {
     let dir = TempDir::new().unwrap();
     let authority = Authority::create(ClusterId([1; 16])).unwrap();
     let server = start(&tls(&dir, &authority, Role::Namenode, 1), "127.0.0.1:0");

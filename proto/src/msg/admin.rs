@@ -12,10 +12,10 @@ use crate::msg::console::{ConsoleReply, ConsoleRequest};
 use crate::msg::diagnose::{DiagnoseReply, DiagnoseRequest};
 use crate::msg::group::{GroupReply, GroupRequest};
 use crate::msg::keys::{KeyReply, KeyRequest};
-use crate::msg::node::{Pace, ScrubStatus, VolumeStatus};
+use crate::msg::node::{ScrubStatus, SyncLatency, VolumeStatus};
 use crate::msg::pages::StatusCursor;
 use crate::msg::placement::{PlacementReply, PlacementRequest};
-use crate::msg::policy::{GovernedPage, PolicyRequest};
+use crate::msg::policy::{PolicyRequest, QuotaDomainPage};
 use crate::msg::stripes::{StripeReply, StripeRequest};
 use crate::msg::upgrade::{UpgradeRequest, UpgradeStatus};
 use crate::msg::write_behind::LostChanges;
@@ -36,8 +36,8 @@ pub enum AdminRequest {
     } = 2,
     /// Takes a Raft snapshot of the state, and purges the log up to it. Answer: `Done`.
     PurgeLog = 4,
-    /// Changes a datanode's admin state, or with `dry_run` only reports the effect. Answer: `DutyPlan`.
-    ChangeDuty { node: NodeId, change: DutyChange, dry_run: bool } = 5,
+    /// Changes a datanode's admin state, or with `dry_run` only reports the effect. Answer: `AdminStatePlan`.
+    ChangeAdminState { node: NodeId, change: AdminStateChange, dry_run: bool } = 5,
     /// Makes these datanodes verify every replica again. An empty list means all live datanodes. Answer: `Done`.
     Scrub { nodes: Vec<NodeId> } = 6,
     /// Shows or changes the membership of the namenode group. Answer: `Group`.
@@ -95,7 +95,7 @@ pub enum AdminRequest {
 pub enum AdminReply {
     Done = 0,
     Fsck(FsckReport) = 2,
-    DutyPlan(Box<DutyPlan>) = 4,
+    AdminStatePlan(Box<AdminStatePlan>) = 4,
     Group(GroupReply) = 5,
     Disk(NamenodeDisk) = 6,
     /// The oldest sessions, at most `limits::CLIENTS_MAX`.
@@ -125,7 +125,7 @@ pub enum AdminReply {
     Backup(BackupReply) = 17,
     Upgrade(UpgradeStatus) = 18,
     Stripes(StripeReply) = 19,
-    Governed(GovernedPage) = 20,
+    QuotaDomain(QuotaDomainPage) = 20,
     Placement(PlacementReply) = 21,
     Losses(Vec<LostChanges>) = 22,
 }
@@ -173,7 +173,7 @@ pub struct NamenodeDisk {
 /// The admin state of a datanode, which an administrator sets and a row stores. It is independent of the datanode's
 /// liveness.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
-pub enum Duty {
+pub enum AdminState {
     #[default]
     Serving,
     /// Until this time, the datanode's silence triggers no repair. It gets no new replicas.
@@ -190,7 +190,7 @@ pub enum Duty {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub enum DutyChange {
+pub enum AdminStateChange {
     Decommission,
     /// Returns the datanode to service from any state except `Removed`.
     Recommission,
@@ -202,15 +202,15 @@ pub enum DutyChange {
 
 /// The effect of a change of admin state, according to the leader's knowledge at the time of the request.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct DutyPlan {
-    pub before: Duty,
-    pub after: Duty,
+pub struct AdminStatePlan {
+    pub before: AdminState,
+    pub after: AdminState,
     /// The datanode's valid replicas, their bytes, and how many of them are open.
     pub chunks: u64,
     pub bytes: u64,
     pub open: u64,
     /// The free space on the other datanodes that accept replicas.
-    pub room_bytes: u64,
+    pub space_bytes: u64,
     /// Chunks that want more replicas than the remaining datanodes could hold. They would keep the datanode from
     /// leaving.
     pub stuck: u64,
@@ -348,13 +348,13 @@ pub struct DatanodeStatus {
     pub digest_agrees: bool,
     /// The datanode's clock minus the namenode's, as the datanode estimates it from the replies to its heartbeats.
     pub skew_ms: i64,
-    pub duty: Duty,
+    pub admin_state: AdminState,
     /// What remains to be moved while the datanode is being decommissioned or removed. It is counted like `replicas`,
     /// and is `None` before the first count.
     pub drain: Option<Drain>,
     /// `None` until the datanode has reported.
     pub scrub: Option<ScrubStatus>,
-    pub pace: Pace,
+    pub sync_latency: SyncLatency,
     /// The datanode is slower than the others, and gets no new chunks for a while.
     pub slow: bool,
     /// Empty if its configuration names no rack.

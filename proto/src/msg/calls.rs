@@ -8,8 +8,8 @@ use std::borrow::Borrow;
 use serde::de::DeserializeOwned;
 
 use super::admin::{AdminReply, AdminRequest};
+use super::caching::PartialReply;
 use super::meta::{MetaReply, MetaRequest, OpenedFile};
-use super::watches::PartialReply;
 use super::{
     admin, backup, blame, clients, compression, confirmation, console, diagnose, duplicates, group, groups, history,
     junctions, keys, migration, mounts, node, protection, quotas, rates, reachability,
@@ -59,8 +59,8 @@ pub enum ServiceReply {
         steps: u32,
     } = 11,
     Junctions(junctions::JunctionReply) = 12,
-    Watching {
-        life: u64,
+    CacheStreamOpened {
+        cache_stream: u64,
     } = 13,
     Paths(reachability::PathReply) = 14,
     Duplicates(Vec<duplicates::Duplicate>) = 15,
@@ -140,7 +140,7 @@ impl Call for MetaRequest {
     }
 }
 
-/// A `WatchedQuery` whose sender accepts a lease on a part of the answer.
+/// A `CachingQuery` whose sender accepts a lease on a part of the answer.
 pub struct PartialQuery(pub MetaRequest);
 
 impl Call for PartialQuery {
@@ -186,7 +186,7 @@ requests! {
     Duplicates -> Vec<duplicates::Duplicate>: Duplicates(list) => list;
     Forming -> node::Forming: Forming(forming) => forming;
     KeyGroups { key: NodeId } -> Option<Vec<u32>>: KeyGroups(groups) => groups;
-    LookupAndOpen { session: SessionId, life: u64, caller: Caller, parent: InodeId, name: Name }
+    LookupAndOpen { session: SessionId, cache_stream: u64, caller: Caller, parent: InodeId, name: Name }
         -> (PartialReply, Option<Box<OpenedFile>>): LookedUp { lookup, opened } => (*lookup, opened);
     NewestBackup { known: Option<backup::KnownBackup> } -> (Option<backup::KnownBackup>, bool):
         NewestBackup { backup, in_safe_mode } => (backup, in_safe_mode);

@@ -61,7 +61,7 @@ pub enum DataRequest {
         /// little later.
         prompt: u8,
     } = 1,
-    /// Asks for the datanode's Unix socket and a ticket for it. Answer: `Result<LocalDoor, WireError>`.
+    /// Asks for the datanode's Unix socket and a ticket for it. Answer: `Result<SameHostAccess, WireError>`.
     Local = 2,
     /// Reply: the `boot` number of the process, as in its heartbeats.
     Boot = [256, 1],
@@ -86,7 +86,7 @@ pub struct ChunkRanges {
 
 /// How a peer on the datanode's machine connects to it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LocalDoor {
+pub struct SameHostAccess {
     /// Name of a Unix stream socket in the abstract namespace, without the leading zero byte.
     pub name: String,
     /// Valid for one connection within `limits::LOCAL_TICKET_S`. The datanode treats its bearer as the peer that
@@ -94,7 +94,7 @@ pub struct LocalDoor {
     pub ticket: [u8; 32],
 }
 
-impl std::fmt::Debug for LocalDoor {
+impl std::fmt::Debug for SameHostAccess {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("LocalDoor").field("name", &self.name).finish_non_exhaustive()
     }

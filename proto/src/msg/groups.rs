@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::attr::Timestamp;
 use crate::ids::{ChunkId, InodeId, NodeId};
 use crate::limits::{NAMENODES_MAX, NODE_NAME_MAX};
-use crate::msg::admin::{Balance, Duty, DutyPlan, Trash};
+use crate::msg::admin::{AdminState, AdminStatePlan, Balance, Trash};
 use crate::msg::keys::{KeyInfo, Renewal};
 use crate::settings::Setting;
 
@@ -162,7 +162,7 @@ pub enum GroupsReply {
     Copied {
         released: Vec<NodeId>,
     },
-    Weighed(Option<DutyPlan>),
+    Weighed(Option<AdminStatePlan>),
     /// The numbers of the removed groups.
     Removed(Vec<u8>),
     HasLeases(bool),
@@ -181,7 +181,7 @@ pub enum SharedItem {
     Certificate(Renewal),
     Groups(Vec<GroupEntry>),
     /// All datanodes that are not in service. A removed one has no address.
-    AdminStates(Vec<(NodeId, Option<SocketAddr>, Duty)>),
+    AdminStates(Vec<(NodeId, Option<SocketAddr>, AdminState)>),
     /// An encoded command with a confined key, or with directories above junctions.
     Access(Vec<u8>),
     Roots(crate::msg::rotation::RootBundle),

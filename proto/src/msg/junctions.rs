@@ -19,7 +19,7 @@ pub const CONTAINING_MAX: usize = 1024;
 /// because a session's journal is in no snapshot.
 pub const FLUSH_VALID_S: u64 = 30;
 
-/// The numbers of such flushes in `Revocation::store` begin here.
+/// The numbers of such flushes in `InvalidateInodes::store` begin here.
 pub const SPANNING_FLUSHES: u64 = u64::MAX << 48;
 
 /// A shared lock on this byte of a directory yields a fencing token. It lies beyond the bytes that `fcntl` and copies lock.

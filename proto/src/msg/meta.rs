@@ -18,7 +18,7 @@ use crate::msg::gateway::{
 use crate::msg::hadoop::{CallAttempt, ForHadoop};
 use crate::msg::history::{HistoryReply, HistoryRequest};
 use crate::msg::listing::{KeyListing, KeyPage};
-use crate::msg::policy::{Allowance, Governance};
+use crate::msg::policy::{Allowance, EffectivePolicy};
 use crate::msg::qualifier::Qualifier;
 use crate::msg::stripes::StripeTicket;
 use crate::msg::write_behind::{LossReport, SpaceReply, SpaceRequest};
@@ -46,7 +46,7 @@ pub enum MetaRequest {
     Renew {
         session: SessionId,
     } = 1,
-    /// The session has stored all changes from before the flush request with this number (`Revocation::store`).
+    /// The session has stored all changes from before the flush request with this number (`InvalidateInodes::store`).
     /// Answered with `Done`.
     Stored {
         session: SessionId,
@@ -89,9 +89,9 @@ pub enum MetaRequest {
         acked_below: u64,
         caller: Caller,
         op: Op,
-        /// The session's watch stream. With one, the reply can be `MutatedTold`.
+        /// The session's watch stream. With one, the reply can be `MutatedWithEntries`.
         #[tag(13)]
-        life: Option<u64>,
+        cache_stream: Option<u64>,
         /// Set if a gateway acts for a Hadoop client.
         #[tag(18)]
         hadoop: Option<ForHadoop>,
@@ -115,15 +115,15 @@ pub enum MetaRequest {
         caller: Caller,
         query: Query,
     } = 3,
-    /// As `Query`, and registers the answer for invalidation on the session's cache stream `life`. Answered with
-    /// `MetaReply::Watched`.
-    WatchedQuery {
+    /// As `Query`, and registers the answer for invalidation on the session's cache stream `cache_stream`. Answered with
+    /// `MetaReply::CacheableAnswer`.
+    CachingQuery {
         session: SessionId,
         caller: Caller,
         query: Query,
-        life: u64,
+        cache_stream: u64,
     } = 7,
-    /// A `WatchedQuery` whose sender accepts a lease on a part of the answer. Reply: a `PartialReply`.
+    /// A `CachingQuery` whose sender accepts a lease on a part of the answer. Reply: a `PartialReply`.
     PartialQuery {
         #[serde(deserialize_with = "enclosed_request")]
         request: Box<MetaRequest>,
@@ -131,14 +131,14 @@ pub enum MetaRequest {
     /// A look-up as in a `PartialQuery`, and a read-only open of the file that it finds. Reply: `ServiceReply::LookedUp`.
     LookupAndOpen {
         session: SessionId,
-        life: u64,
+        cache_stream: u64,
         caller: Caller,
         parent: InodeId,
         name: Name,
     } = [256, 0, 34],
     /// Opens the stream on which the leader invalidates the session's cache, and ends the session's previous one. Reply:
-    /// `ServiceReply::Watching`. The client then answers each `Invalidation` with a `RevocationDone`, once it has dropped those entries.
-    WatchStream {
+    /// `ServiceReply::CacheStreamOpened`. The client then answers each `Invalidation` with an `InvalidationAck`, once it has dropped those entries.
+    OpenCacheStream {
         session: SessionId,
     } = [256, 0, 18],
 
@@ -311,7 +311,7 @@ pub enum MetaReply {
     Answer(Answer) = 3,
     Node(node::NodeReply) = 4,
     Admin(Box<admin::AdminReply>) = 5,
-    Watched {
+    CacheableAnswer {
         /// The client may cache a `NotFound` error like any other answer.
         answer: Result<Answer, WireError>,
         /// How long after sending the request the client may use everything that it has cached under this stream,
@@ -320,28 +320,28 @@ pub enum MetaReply {
     } = 6,
     /// As `Mutated`, if the mutation changed inodes that the session has cached. The session gets no other invalidation
     /// for them.
-    MutatedWatched {
+    MutatedWithChanges {
         reply: OpReply,
         changed: Vec<InodeId>,
     } = 7,
     /// The lease is renewed. This leader is new, so the session must report its open files.
     Announce = 9,
-    /// As `MutatedWatched`, with the current targets and directories of the names in the operation. The client may
-    /// cache them like an answer to `WatchedQuery` with this `valid_ms`.
-    MutatedTold {
+    /// As `MutatedWithChanges`, with the current targets and directories of the names in the operation. The client may
+    /// cache them like an answer to `CachingQuery` with this `valid_ms`.
+    MutatedWithEntries {
         reply: OpReply,
         changed: Vec<InodeId>,
-        told: Vec<Told>,
+        post_op: Vec<PostOpEntry>,
         valid_ms: u32,
     } = 10,
     /// `None` if the chunk is in no stripe with complete parity.
     Stripe(Option<StripeTicket>) = 11,
     /// As `Session`, in a cluster that has had a quota or a policy. The client asks for allowances before it buffers changes.
-    GovernedSession(SessionGrant) = 12,
+    SessionWithDomains(SessionGrant) = 12,
     /// As `Done` or `Announce` for a renewal, in a cluster whose terms may have changed since the session was opened.
     Renewed {
         announce: bool,
-        governed: bool,
+        has_domains: bool,
         default_replication: u8,
     } = 13,
     Space(SpaceReply) = 14,
@@ -352,7 +352,7 @@ pub enum MetaReply {
 
 /// The state of a name after a mutation.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-pub struct Told {
+pub struct PostOpEntry {
     pub directory: Attr,
     pub name: Name,
     /// `None` if the name does not exist.
@@ -364,7 +364,7 @@ pub struct Told {
 /// An invalidation, from the leader to a client on its cache stream. The client must drop the cached attributes of
 /// these inodes, and the cached names in those that are directories.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct Revocation {
+pub struct InvalidateInodes {
     /// Consecutive numbers from 1, or 0 if no change waits for the acknowledgement. With 0 and `inodes`, the client
     /// reports those that it has closed before it answers.
     pub number: u64,
@@ -380,7 +380,7 @@ pub struct Revocation {
 
 /// From a client to the leader: it has processed all invalidations up to this number.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct RevocationDone {
+pub struct InvalidationAck {
     pub number: u64,
 }
 
@@ -479,7 +479,7 @@ pub enum Op {
     },
     /// Updates the atime of files that were read. It skips files that have been removed or changed since. Reply:
     /// `Done`.
-    NoteReads { reads: Vec<FileRead> },
+    RecordReads { reads: Vec<FileRead> },
     /// Locks a range of a file for an owner in this session, replacing that owner's locks in the range. Fails with
     /// `WouldBlock` if another owner holds a conflicting lock. Reply: `Done`.
     Lock { inode: InodeId, claim: LockClaim },
@@ -497,24 +497,24 @@ pub enum Op {
         open: Option<(bool, bool)>,
         replication: Option<u8>,
         /// A new directory is delegated to this session. The session then changes it locally and sends the changes in a
-        /// `Sequence`, until it returns the delegation.
-        private: bool,
+        /// `Batch`, until it returns the delegation.
+        delegated: bool,
     },
     /// Reply: `Attr`.
     SetXattr { inode: InodeId, name: XattrName, value: XattrValue, mode: XattrMode },
     /// Reply: `Attr`.
     RemoveXattr { inode: InodeId, name: XattrName },
-    /// Reserves inode numbers for this session to use in a `Sequence`. If the session then has more than
+    /// Reserves inode numbers for this session to use in a `Batch`. If the session then has more than
     /// `limits::RESERVE_MAX`, it loses the older ones. Reply: `Reserved`.
     Reserve { count: u32 },
-    /// A batch of the session's changes in its delegated directories, in order, with at most `limits::SEQUENCE_MAX`
-    /// steps. It is applied atomically. Reply: `Sequence`.
-    Sequence { steps: Vec<Step> },
+    /// A batch of the session's changes in its delegated directories, in order, with at most `limits::BATCH_STEPS_MAX`
+    /// steps. It is applied atomically. Reply: `Batch`.
+    Batch { steps: Vec<Step> },
     /// Opens a file at this point in the order of changes, and returns a grant as proof. Reply: `Opened`.
     Open { inode: InodeId, read: bool, write: bool },
     /// Returns the delegations of these directories, and ends the journals of these files. It skips those that this
-    /// session does not hold. At most `limits::SEQUENCE_MAX`. Reply: `Done`.
-    Share { inodes: Vec<InodeId> },
+    /// session does not hold. At most `limits::BATCH_STEPS_MAX`. Reply: `Done`.
+    Undelegate { inodes: Vec<InodeId> },
     /// Makes an open, empty chunk of this session the journal of a file. The session then has exclusive access to the
     /// file until it returns the delegation. Refused with `Exists` while the file has another journal. Reply: `Attr`.
     ///
@@ -529,7 +529,7 @@ pub enum Op {
     /// Stands for elided changes: names that were created and removed in a delegated directory before the client sent
     /// them. It gives the number of entries that were created, and the number of changes to the directory. As a step,
     /// it consumes the reserved inode numbers up to that of the step. Reply: `Done`.
-    Passed { directory: InodeId, entries: u32, changes: u32 },
+    Elided { directory: InodeId, entries: u32, changes: u32 },
     /// As `Commit`, and records content hashes. `hashes[i]` belongs to `files[i]`, and is ignored unless the file has the
     /// version and size that it states. At most `limits::COMMIT_SUBTREES_MAX` subtrees. Reply: `Committed`.
     CommitHashed { chunks: Vec<ChunkCommit>, files: Vec<FileCommit>, hashes: Vec<Option<FileHashes>> },
@@ -556,12 +556,12 @@ pub enum Op {
     /// while the setting `directory-delegations` is off, and with `NotPermitted` if the directory is not available.
     /// Reply: `Delegated` or `DelegatedWithXattrs`.
     Delegate(Box<DelegationRequest>),
-    /// Returns the delegations of these files, at most `limits::DELEGATED_MAX`. Unlike `Share`, it leaves their journals
+    /// Returns the delegations of these files, at most `limits::DELEGATED_MAX`. Unlike `Undelegate`, it leaves their journals
     /// alone. Reply: `Done`.
     Return { inodes: Vec<InodeId> },
     /// Commits and returns the session's earlier files, then creates a file exclusively, opens it for writing and delegates
     /// it to the session. All of it or nothing. Refused with `NotSupported` while the setting `directory-delegations` is
-    /// off, and with `Private` instead of waiting for a recall. Reply: `MadeDelegated`.
+    /// off, and with `Delegated` instead of waiting for a recall. Reply: `MadeDelegated`.
     MakeDelegated { parent: InodeId, name: Name, new: NewFile, read: bool, earlier: Box<EarlierFiles> },
     /// As `Publish`, but refused with `Exists` if it would replace a file with other permissions than `expected`.
     PublishOver {
@@ -583,7 +583,7 @@ pub struct Step {
     /// The number of the inode that the step creates. The session must have reserved it.
     pub inode: Option<InodeId>,
     /// `MakeMasked`, `Open`, `Link`, `Unlink`, `Rmdir`, `Rename`, `SetAttr` without a size, `SetXattr`,
-    /// `RemoveXattr`, `Release` or `Passed`. The last step may be a `Commit`; its grants may be unsigned, because
+    /// `RemoveXattr`, `Release` or `Elided`. The last step may be a `Commit`; its grants may be unsigned, because
     /// the sequence may create its files. A restricted key must then have opened each file in the sequence, or own it.
     #[serde(deserialize_with = "op_of_step")]
     pub op: Op,
@@ -751,11 +751,11 @@ pub enum OpReply {
         grant: Grant,
     },
     /// A grant for each file that the batch opened, in order.
-    Sequence {
+    Batch {
         grants: Vec<Grant>,
     },
-    /// The reply to a sequence whose last step is a `Commit`: `Sequence` and `Committed` in one.
-    SequenceCommitted {
+    /// The reply to a sequence whose last step is a `Commit`: `Batch` and `Committed` in one.
+    BatchCommitted {
         grants: Vec<Grant>,
         files: Vec<Attr>,
     },
@@ -829,8 +829,8 @@ pub enum Query {
     Locations { inode: InodeId, offset: u64, len: u64 },
     /// How much the client may buffer for this file or directory. Recalls no delegation. Answer: `Allowance`.
     Allowance { inode: InodeId },
-    /// The quotas and the policy that apply to an inode. Recalls no delegation. Answer: `Governance`.
-    Governance { inode: InodeId },
+    /// The quotas and the policy that apply to an inode. Recalls no delegation. Answer: `EffectivePolicy`.
+    EffectivePolicy { inode: InodeId },
     /// A bounded part of the tree `inode`, in the order of whole paths. Answer: `Keys`.
     ListKeys { inode: InodeId, listing: Box<KeyListing> },
 }
@@ -860,7 +860,7 @@ impl Query {
             | Query::ListXattrs { inode } => Some(*inode),
             Query::StatFs | Query::Removing { .. } => None,
             // Their answers do not depend on a delegation of the inode.
-            Query::Allowance { .. } | Query::Governance { .. } => None,
+            Query::Allowance { .. } | Query::EffectivePolicy { .. } => None,
         }
     }
 }
@@ -903,7 +903,7 @@ pub enum Answer {
         next: Option<u64>,
     },
     Allowance(Allowance),
-    Governance(Governance),
+    EffectivePolicy(EffectivePolicy),
     Keys(KeyPage),
 }
 
@@ -997,7 +997,7 @@ mod tests {
 
     fn steps(op: Op) -> Op {
         let caller = Caller { uid: 0, gid: 0, groups: Vec::new() };
-        Op::Sequence { steps: vec![Step { at: Timestamp::default(), caller, inode: None, op }] }
+        Op::Batch { steps: vec![Step { at: Timestamp::default(), caller, inode: None, op }] }
     }
 
     #[test]

@@ -11,11 +11,11 @@ use crate::attr::Timestamp;
 use crate::capability::{Capability, CapabilityKey};
 use crate::class::Class;
 use crate::ids::{ChunkId, Epoch, NodeId};
+use crate::journal_record::FoundRecord;
 use crate::msg::activity::DatanodeReport;
 use crate::msg::meta::ReplicaAt;
 use crate::msg::placement::VolumeLabel;
 use crate::msg::stripes::StripeTicket;
-use crate::note::Noted;
 
 #[derive(Clone, Serialize, Deserialize, Debug)]
 pub enum NodeRequest {
@@ -71,14 +71,14 @@ pub struct Heartbeat {
     /// How far the datanode's clock is from this namenode's, once some heartbeats have been answered.
     pub skew: Option<Skew>,
     pub scrub: ScrubStatus,
-    pub pace: Pace,
+    pub sync_latency: SyncLatency,
     /// The failure domain from the datanode's configuration, or empty. At most `limits::NODE_NAME_MAX` bytes.
     pub rack: String,
 }
 
 /// A datanode's sync latency over the last ten seconds. An idle datanode has no samples.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
-pub struct Pace {
+pub struct SyncLatency {
     /// Syncs that ended in that time, at most 512.
     pub syncs: u32,
     /// The 90th percentile of their latency, in milliseconds.
@@ -168,8 +168,8 @@ pub enum Order {
     /// administrator's request, so that a repeated order does not restart the scrub.
     Scrub { wish: u64 },
     /// Build a sealed replica with this epoch by concatenating `pieces` of other chunks. Verify every source frame,
-    /// sync the replica, and report that in `outcomes`. At most `limits::GATHER_PIECES_MAX` pieces.
-    Gather { chunk: ChunkId, epoch: Epoch, pieces: Vec<Piece>, sources: Vec<GatherSource> },
+    /// sync the replica, and report that in `outcomes`. At most `limits::COMPACTION_PIECES_MAX` pieces.
+    Compact { chunk: ChunkId, epoch: Epoch, pieces: Vec<Piece>, sources: Vec<CompactionSource> },
     /// The writer of this journal is gone. Accept no more appends, and report the records whose file version is at
     /// least `version`.
     EndJournal { chunk: ChunkId, epoch: Epoch, version: u64 },
@@ -205,7 +205,7 @@ pub struct Piece {
 
 /// A source chunk of a compaction.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct GatherSource {
+pub struct CompactionSource {
     pub chunk: ChunkId,
     pub epoch: Epoch,
     /// The replicas to try, in order, after the datanode's own.
@@ -259,14 +259,14 @@ pub enum Outcome {
         len: u32,
     },
     /// The replica that a compaction has built is complete, verified and synced here.
-    Gathered {
+    Compacted {
         chunk: ChunkId,
         epoch: Epoch,
         /// The first eight bytes of the BLAKE3 hash of all its bytes, in little-endian order. Every datanode must
         /// report the same value.
         hash: u64,
     },
-    GatherFailed {
+    CompactionFailed {
         chunk: ChunkId,
         epoch: Epoch,
         reason: String,
@@ -276,8 +276,8 @@ pub enum Outcome {
     JournalEnded {
         chunk: ChunkId,
         epoch: Epoch,
-        /// Without the last record, they have at most `limits::NOTED_RANGES_MAX` ranges in total.
-        notes: Vec<Noted>,
+        /// Without the last record, they have at most `limits::JOURNAL_RANGES_MAX` ranges in total.
+        records: Vec<FoundRecord>,
         /// Why the list may be incomplete.
         fault: Option<String>,
     },
@@ -286,7 +286,7 @@ pub enum Outcome {
         chunk: ChunkId,
         fault: Option<String>,
     },
-    /// The parity decodes to the data, unless there is a `fault`. `hashes` has one for each member, as in `Gathered`.
+    /// The parity decodes to the data, unless there is a `fault`. `hashes` has one for each member, as in `Compacted`.
     StripeChecked {
         stripe: ChunkId,
         hashes: Vec<u64>,

@@ -106,10 +106,10 @@ mod tests {
             replicas: 0,
             digest_agrees: true,
             skew_ms: 0,
-            duty: Default::default(),
+            admin_state: Default::default(),
             drain: None,
             scrub: None,
-            pace: Default::default(),
+            sync_latency: Default::default(),
             slow: false,
             rack: String::new(),
         };

@@ -18,10 +18,10 @@ pub const ALLOWANCE_FILES_MAX: u64 = RESERVE_MAX as u64;
 pub const ALLOWANCE_MS: u64 = 1000;
 
 /// The most directories with a quota or a policy.
-pub const GOVERNED_MAX: u32 = 100_000;
+pub const QUOTA_DOMAINS_MAX: u32 = 100_000;
 
 /// The most directories in one reply.
-pub const GOVERNED_PAGE_MAX: usize = 128;
+pub const QUOTA_DOMAIN_PAGE_MAX: usize = 128;
 
 /// The longest age in a policy: 100 years.
 pub const AGE_MAX_S: u64 = 36_500 * 86_400;
@@ -128,7 +128,7 @@ impl Policy {
 
 /// A directory that has a quota or a policy of its own.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct Governed {
+pub struct QuotaDomain {
     pub directory: InodeId,
     pub quota: Quota,
     pub policy: Policy,
@@ -137,7 +137,7 @@ pub struct Governed {
     pub counting: bool,
 }
 
-impl Governed {
+impl QuotaDomain {
     pub fn free_bytes(&self) -> Option<u64> {
         self.quota.bytes.map(|limit| limit.saturating_sub(self.usage.bytes))
     }
@@ -149,17 +149,17 @@ impl Governed {
 
 /// The quotas and the policy that apply to an inode.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
-pub struct Governance {
-    /// The governed directories at and above the inode, nearest first. At most [`GOVERNED_PAGE_MAX`].
-    pub directories: Vec<Governed>,
+pub struct EffectivePolicy {
+    /// The governed directories at and above the inode, nearest first. At most [`QUOTA_DOMAIN_PAGE_MAX`].
+    pub directories: Vec<QuotaDomain>,
     /// The policy, including its inherited parts.
     pub policy: Policy,
 }
 
-impl Governance {
+impl EffectivePolicy {
     /// The entry of this directory, if it has a quota or a policy of its own.
-    pub fn own(&self, directory: InodeId) -> Option<&Governed> {
-        self.directories.first().filter(|governed| governed.directory == directory)
+    pub fn own(&self, directory: InodeId) -> Option<&QuotaDomain> {
+        self.directories.first().filter(|quota_domain| quota_domain.directory == directory)
     }
 }
 
@@ -182,14 +182,14 @@ pub enum PolicyRequest {
     SetQuota { directory: InodeId, quota: Quota },
     /// Replaces the directory's own policy. Answer: `AdminReply::Done`.
     SetPolicy { directory: InodeId, policy: Policy },
-    /// Lists governed directories from this inode number on. Answer: `AdminReply::Governed`.
+    /// Lists governed directories from this inode number on. Answer: `AdminReply::QuotaDomain`.
     List { from: InodeId },
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct GovernedPage {
+pub struct QuotaDomainPage {
     /// Each with its path.
-    pub directories: Vec<(Vec<u8>, Governed)>,
+    pub directories: Vec<(Vec<u8>, QuotaDomain)>,
     pub next: Option<InodeId>,
 }
 

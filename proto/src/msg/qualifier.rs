@@ -24,7 +24,7 @@ pub enum Qualifier {
     /// For the `RemoveXattr` of a file's S3 ACL: it does nothing unless the file has another ACL than `source`, which is in
     /// a snapshot. The caller need only own the file or have permission to write to it.
     Unshare { source: crate::InodeId },
-    /// For a `Sequence`, which may then have commits anywhere: `chunk` is the session's journal, and the steps include its
+    /// For a `Batch`, which may then have commits anywhere: `chunk` is the session's journal, and the steps include its
     /// records before the number `next`.
     Journaled { chunk: crate::ChunkId, next: u64 },
     /// For an empty `Release`: the session takes over all locks of another session of its key, and its nameless
@@ -86,14 +86,14 @@ impl Qualifier {
                 matches!(op, Op::SetAttr { set, grant: None, .. } if *set == crate::SetAttr::default())
             }
             Qualifier::Unshare { .. } => matches!(op, Op::RemoveXattr { .. }),
-            Qualifier::Journaled { .. } => matches!(op, Op::Sequence { .. }),
+            Qualifier::Journaled { .. } => matches!(op, Op::Batch { .. }),
             Qualifier::Leased => matches!(op, Op::BeginJournal { .. }),
             Qualifier::Reclaim { .. } => matches!(op, Op::Lock { .. }),
             Qualifier::Numbered { .. } => matches!(op, Op::MakeMasked { .. }),
             Qualifier::Marked { below, name, .. } => {
                 matches!(
                     op,
-                    Op::MakeMasked { node: NewNode::Directory, exclusive: true, open: None, private: false, .. }
+                    Op::MakeMasked { node: NewNode::Directory, exclusive: true, open: None, delegated: false, .. }
                 ) && below.len() < MARKED_DIRECTORIES_MAX
                     && name.as_bytes().starts_with(b"user.")
             }

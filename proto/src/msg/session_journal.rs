@@ -3,9 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::codec::CodecError;
-use crate::{ChunkId, Note, Noted, Timestamp};
+use crate::{ChunkId, FoundRecord, JournalRecord, Timestamp};
 
-/// The number of a journal's first record, which stands in `Note::version`. No file reaches this version.
+/// The number of a journal's first record, which stands in `JournalRecord::version`. No file reaches this version.
 pub const FIRST_RECORD: u64 = 1 << 63;
 
 /// Encoded bytes of the records that the leader has not applied. They fit in one request.
@@ -14,7 +14,7 @@ pub const PENDING_BYTES_MAX: usize = 512 << 10;
 /// The record header that precedes `len` bytes. Those are the steps of the record `number`, or file data if that is
 /// `None`.
 pub fn header(number: Option<u64>, len: usize) -> Result<Vec<u8>, CodecError> {
-    Note { version: number.unwrap_or(0), mtime: Timestamp::default(), ranges: vec![(0, len as u32)] }.encode()
+    JournalRecord { version: number.unwrap_or(0), mtime: Timestamp::default(), ranges: vec![(0, len as u32)] }.encode()
 }
 
 /// A datanode's answer to `EndJournal` for a session's journal.
@@ -22,7 +22,7 @@ pub fn header(number: Option<u64>, len: usize) -> Result<Vec<u8>, CodecError> {
 pub struct LeftRecords {
     pub chunk: ChunkId,
     /// In order, each with its encoded `Vec<Step>`.
-    pub records: Vec<(Noted, Vec<u8>)>,
+    pub records: Vec<(FoundRecord, Vec<u8>)>,
     /// The replica has had no further records.
     pub is_whole: bool,
 }

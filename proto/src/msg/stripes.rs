@@ -7,7 +7,7 @@ use crate::codec;
 use crate::erasure::{BLOCK, Code, Scheme};
 use crate::ids::{ChunkId, Epoch, InodeId, NodeId};
 use crate::limits::CHUNK_MAX;
-use crate::msg::admin::{ChunkInfo, DutyPlan};
+use crate::msg::admin::{AdminStatePlan, ChunkInfo};
 use crate::msg::meta::ReplicaAt;
 
 /// Chunks in one `StripeRequest::OfChunks`. Their stripes stay below `limits::CONTROL_FRAME_MAX`.
@@ -111,7 +111,7 @@ pub enum StripeReply {
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct AcceptedLoss {
     /// The removal of the datanode, if one was named.
-    pub removal: Option<DutyPlan>,
+    pub removal: Option<AdminStatePlan>,
     /// The chunks that were given up, and their lengths.
     pub chunks: u64,
     pub bytes: u64,

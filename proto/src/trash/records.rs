@@ -37,7 +37,7 @@ pub struct History {
 }
 
 impl History {
-    pub fn note_kept(&mut self, owner: u32, at_s: i64) {
+    pub fn record_kept(&mut self, owner: u32, at_s: i64) {
         if let Some((_, earlier_s)) = self.kept.replace((owner, at_s)).filter(|(earlier, _)| *earlier != owner) {
             self.other_owner_s = Some(earlier_s);
         }

@@ -15,7 +15,7 @@ pub async fn with_session<T>(
     work: impl AsyncFnOnce(&Remote) -> Result<T>,
 ) -> Result<T> {
     let options = Options {
-        remember: writes,
+        cache_metadata: writes,
         // A batch repeats the caller in each step.
         write_behind: writes && crate::users::caller().groups.len() <= dfs_proto::limits::GROUPS_MAX,
         // Less would force early commits of large files.

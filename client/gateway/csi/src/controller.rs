@@ -165,8 +165,9 @@ impl Controller {
     async fn existing(&self, id: &VolumeId) -> Result<(InodeId, Quota, Policy)> {
         let inode = directory(&self.dfs, &id.outer_path()?).await?.inode;
         directory(&self.dfs, &id.path()).await?;
-        let governance = self.dfs.governance(inode).await.map_err(of_cluster)?;
-        let (quota, policy) = governance.own(inode).map(|own| (own.quota, own.policy.clone())).unwrap_or_default();
+        let effective_policy = self.dfs.effective_policy(inode).await.map_err(of_cluster)?;
+        let (quota, policy) =
+            effective_policy.own(inode).map(|own| (own.quota, own.policy.clone())).unwrap_or_default();
         Ok((inode, quota, policy))
     }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dfs_client::admin::{DatanodeStatus, Duty, Liveness, Manage, ManageReply, ReplicaAt};
+use dfs_client::admin::{AdminState, DatanodeStatus, Liveness, Manage, ManageReply, ReplicaAt};
 use dfs_client::proto::msg::diagnose::Protection;
 use dfs_client::{Dfs, NodeId};
 use futures::future::join_all;
@@ -57,7 +57,10 @@ impl Survey {
         }
         let mut nodes = status.datanodes;
         nodes.retain(|node| {
-            !matches!(node.duty, Duty::Decommissioned { .. } | Duty::Removing { .. } | Duty::Removed { .. })
+            !matches!(
+                node.admin_state,
+                AdminState::Decommissioned { .. } | AdminState::Removing { .. } | AdminState::Removed { .. }
+            )
         });
         let questions = Vec::from_iter(nodes.iter().map(|node| ask(dfs, node)));
         let (answers, before) = (join_all(questions).await, std::mem::take(&mut self.nodes));

@@ -60,13 +60,13 @@ pub async fn run(store: &Store) {
 async fn quotas_by_bucket(store: &Store) -> dfs_client::Result<HashMap<String, Quotas>> {
     let mut buckets = HashMap::<String, Quotas>::new();
     let root = store.root.iter().fold(b"/".to_vec(), |path, name| [&path[..], name.as_bytes(), b"/"].concat());
-    for (mut path, governed) in store.dfs.governed_directories().await? {
+    for (mut path, quota_domain) in store.dfs.quota_domains().await? {
         path.push(b'/');
         let below = path.strip_prefix(&root[..]).and_then(|below| str::from_utf8(below).ok()?.split_once('/'));
         if let Some((bucket, prefix)) = below.filter(|(bucket, _)| !bucket.is_empty())
-            && store.has_limits(&governed).await?
+            && store.has_limits(&quota_domain).await?
         {
-            buckets.entry(bucket.to_owned()).or_default().0.insert(prefix.to_owned(), governed.directory);
+            buckets.entry(bucket.to_owned()).or_default().0.insert(prefix.to_owned(), quota_domain.directory);
         }
     }
     Ok(buckets)

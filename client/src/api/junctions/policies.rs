@@ -2,15 +2,15 @@
 
 use dfs_proto::InodeId;
 use dfs_proto::msg::junctions::{JunctionId, JunctionReply, JunctionRequest};
-use dfs_proto::msg::policy::Governance;
+use dfs_proto::msg::policy::EffectivePolicy;
 
 use crate::api::dfs::Dfs;
 use crate::error::{Result, unexpected_answer};
 
 impl Dfs {
     /// Attributes the inherited parts of a junction's policy to the directories above it.
-    pub(in crate::api) async fn separate_inherited(&self, governance: &mut Governance) -> Result<()> {
-        let Some(entry) = governance.directories.first_mut() else { return Ok(()) };
+    pub(in crate::api) async fn separate_inherited(&self, effective_policy: &mut EffectivePolicy) -> Result<()> {
+        let Some(entry) = effective_policy.directories.first_mut() else { return Ok(()) };
         let Some(from) = JunctionId::of_target(entry.directory) else { return Ok(()) };
         let reply = super::ask(self.at(from.target()).await?, JunctionRequest::Targets { from }).await?;
         let JunctionReply::Targets { list, .. } = reply else { return Err(unexpected_answer("Targets")) };
@@ -20,7 +20,7 @@ impl Dfs {
                 return Ok(());
             }
             let parent = self.parent_of_top(from.target(), InodeId::ROOT).await?;
-            governance.directories.extend(self.ask_governance(parent).await?.directories);
+            effective_policy.directories.extend(self.ask_effective_policy(parent).await?.directories);
         }
         Ok(())
     }

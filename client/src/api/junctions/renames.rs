@@ -16,7 +16,7 @@ impl Dfs {
     pub(crate) fn may_move_junction(&self, (parent, name): (InodeId, &Name)) -> bool {
         self.is_routing()
             && GroupId::of_inode(parent).is_first()
-            && self.client.private.entry(parent, name).is_none_or(|attr| self.may_hold_junction(&attr))
+            && self.client.delegated.entry(parent, name).is_none_or(|attr| self.may_hold_junction(&attr))
     }
 
     /// A directory with two links has no subdirectory.
@@ -32,7 +32,7 @@ impl Dfs {
     ) -> Boxed<'a, Result<()>> {
         Box::pin(async move {
             // The first junction makes all sessions governed.
-            if !self.knows_groups() && self.client.session(self.client.deadline()).await?.is_governed() {
+            if !self.knows_groups() && self.client.session(self.client.deadline()).await?.has_domains() {
                 self.refresh_groups().await?;
             }
             if !self.knows_groups() {

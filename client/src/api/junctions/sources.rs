@@ -50,16 +50,16 @@ impl Dfs {
             .map(|router| work(&mut router.sources.0.lock()))
     }
 
-    pub(in crate::api) fn note_source(&self, inode: InodeId) {
+    pub(in crate::api) fn record_source(&self, inode: InodeId) {
         let (word, mask) = bit(inode);
         self.with_sources(|seen| *seen.read.entry(word).or_default() |= mask);
     }
 
-    pub(in crate::api) fn note_refused_rename(&self) {
+    pub(in crate::api) fn record_refused_rename(&self) {
         self.with_sources(|seen| seen.has_refused_rename = true);
     }
 
-    pub(in crate::api) fn note_unknown_sources(&self) {
+    pub(in crate::api) fn record_unknown_sources(&self) {
         self.with_sources(|seen| seen.is_incomplete = true);
     }
 

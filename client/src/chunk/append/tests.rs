@@ -165,56 +165,56 @@ fn a_chain_that_fails_before_its_sync_strands_what_it_acknowledged() {
 }
 
 /// A and B have synced 100 bytes, and C has not received them.
-fn promised() -> AppendState {
+fn acknowledged() -> AppendState {
     let mut state = fan();
     state.place([100]).unwrap();
     state.handle_ack(0, 100, 100);
     state.handle_ack(1, 100, 0);
-    assert!(!state.promise(100) && !state.trails());
+    assert!(!state.acknowledge(100) && !state.lags());
     state.handle_ack(1, 100, 100);
-    assert!(state.promise(100) && state.trails());
+    assert!(state.acknowledge(100) && state.lags());
     state
 }
 
 #[test]
-fn a_lane_trails_until_it_has_what_was_promised_or_fails() {
-    let mut state = promised();
+fn a_lane_lags_until_it_has_what_was_acknowledged_or_fails() {
+    let mut state = acknowledged();
     state.handle_ack(2, 100, 0);
-    assert_eq!((state.trails(), state.committable()), (false, (100, &[A, B, C][..])));
-    let mut state = promised();
+    assert_eq!((state.lags(), state.committable()), (false, (100, &[A, B, C][..])));
+    let mut state = acknowledged();
     state.handle_failure(2, C);
-    assert_eq!((state.trails(), state.committable()), (false, (100, &[A, B][..])));
-    let mut state = promised();
+    assert_eq!((state.lags(), state.committable()), (false, (100, &[A, B][..])));
+    let mut state = acknowledged();
     state.abandon();
-    assert!(!state.trails());
+    assert!(!state.lags());
 }
 
 #[test]
-fn who_has_synced_a_promise_is_named_until_enough_others_have_it() {
-    let mut state = promised();
+fn a_replica_with_an_acknowledged_write_is_named_until_enough_others_have_it() {
+    let mut state = acknowledged();
     state.handle_failure(0, A);
-    assert!(state.trails());
+    assert!(state.lags());
     state.handle_ack(2, 100, 0);
-    assert_eq!((state.trails(), state.committable()), (false, (100, &[B, C][..])));
+    assert_eq!((state.lags(), state.committable()), (false, (100, &[B, C][..])));
 
     for catches_up in [true, false] {
-        let mut state = promised();
+        let mut state = acknowledged();
         state.handle_failure(0, A);
-        assert!(state.handle_failure(1, B).ended && state.trails(), "C may become the only one that lives");
+        assert!(state.handle_failure(1, B).ended && state.lags(), "C may become the only one that lives");
         assert!(!state.is_over(2), "if it ends now it has failed, or it would be waited for without end");
         let _ = if catches_up { state.handle_ack(2, 100, 0) } else { state.handle_failure(2, C) };
-        assert_eq!((state.trails(), state.committable()), (false, (100, &[A, B, C][..])));
+        assert_eq!((state.lags(), state.committable()), (false, (100, &[A, B, C][..])));
     }
 }
 
 #[test]
-fn where_one_copy_is_enough_nothing_is_promised_that_one_node_alone_has() {
+fn where_one_copy_is_enough_nothing_is_acknowledged_that_one_node_alone_has() {
     let mut state = AppendState::new(vec![vec![A], vec![B]], 1);
     state.place([100]).unwrap();
     state.handle_ack(0, 100, 100);
-    assert!(!state.promise(100));
+    assert!(!state.acknowledge(100));
     state.handle_ack(1, 100, 0);
-    assert!(state.promise(100));
+    assert!(state.acknowledge(100));
 }
 
 #[test]

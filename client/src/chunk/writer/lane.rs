@@ -27,7 +27,7 @@ const PROGRESS_SYNC: Duration = Duration::from_secs(30);
 
 /// How long journal records are collected for a datanode that is not asked to sync. A batch costs both ends hardly more
 /// than one record.
-const TRAIL: Duration = Duration::from_millis(10);
+const LAG_MAX: Duration = Duration::from_millis(10);
 
 /// The limit for a lane whose datanode has just failed another lane, for both bytes and syncs.
 const PROGRESS_SUSPECT: Duration = Duration::from_secs(3);
@@ -74,13 +74,13 @@ pub(super) enum Urgency {
     /// Sent at once, followed by a sync.
     Synced,
     Now,
-    /// After `TRAIL`, or with the next item that cannot wait.
-    Trailing,
+    /// After `LAG_MAX`, or with the next item that cannot wait.
+    Lagging,
 }
 
 impl LaneItem {
     fn may_wait(&self) -> bool {
-        matches!(self, LaneItem::Frames(_, Urgency::Trailing))
+        matches!(self, LaneItem::Frames(_, Urgency::Lagging))
     }
 }
 
@@ -167,7 +167,7 @@ async fn send_items(
         // Items that were collected are sent in one write.
         let mut others = 0;
         if first.may_wait() {
-            let _ = tokio::time::timeout(TRAIL, writer.lanes[lane].hurry.notified()).await;
+            let _ = tokio::time::timeout(LAG_MAX, writer.lanes[lane].hurry.notified()).await;
             others = items.len();
         }
         let mut finished = false;

@@ -31,8 +31,8 @@ pub(crate) enum Owner {
     Listener(Box<dyn PieceListener>),
     /// Receives the piece's position. The sender is dropped if the piece fails.
     Direct(oneshot::Sender<Stored>),
-    /// A journal record. Nothing is reported: the caller waits with `sync_note`.
-    Note,
+    /// A journal record. Nothing is reported: the caller waits with `sync_record`.
+    Record,
 }
 
 /// A piece that is stored. The chunk is not sealed while this lives, so that it can be committed.
@@ -44,7 +44,7 @@ pub(crate) struct Stored {
 
 impl Drop for Stored {
     fn drop(&mut self) {
-        self.writer.state.lock().untold -= 1;
+        self.writer.state.lock().unreported -= 1;
     }
 }
 

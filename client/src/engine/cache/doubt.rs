@@ -8,13 +8,13 @@ use dfs_proto::msg::meta::Op;
 use dfs_proto::{Caller, RequestId};
 use tracing::debug;
 
-use super::{PAUSE, Watch};
+use super::{MetadataCache, PAUSE};
 use crate::cluster::leader::ATTEMPT;
 use crate::cluster::session::Session;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
 
-impl Watch {
+impl MetadataCache {
     /// The leader will not apply any earlier request of this session.
     pub fn settled_below(&self, request: RequestId) {
         self.memory.lock().settled_below(request);
@@ -24,7 +24,7 @@ impl Watch {
 impl Client {
     /// Sends an empty change if the cache is suspended, because the application may make no further change itself.
     pub(super) fn settle_doubt_soon(self: &Arc<Self>, session: &Arc<Session>) {
-        if !self.watch.memory.lock().is_suspended() || self.watch.is_settling.swap(true, Ordering::Relaxed) {
+        if !self.cache.memory.lock().is_suspended() || self.cache.is_settling.swap(true, Ordering::Relaxed) {
             return;
         }
         let (client, session) = (self.clone(), session.clone());
@@ -34,7 +34,7 @@ impl Client {
                 debug!(error = %failed.error, "failed to settle a change without a known outcome");
             }
             tokio::time::sleep(PAUSE).await;
-            client.watch.is_settling.store(false, Ordering::Relaxed);
+            client.cache.is_settling.store(false, Ordering::Relaxed);
         });
     }
 }

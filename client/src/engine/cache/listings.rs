@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
 
 use dfs_proto::limits::READDIR_PAGE_MAX;
-use dfs_proto::msg::meta::{DirEntry, DirPage, Told};
+use dfs_proto::msg::meta::{DirEntry, DirPage, PostOpEntry};
 use dfs_proto::{Attr, Caller, FileKind, InodeId, Name};
 
 /// The entries of all listings: about 30 MiB.
@@ -124,16 +124,16 @@ impl Listings {
         }
     }
 
-    /// Follows this client's removal or rename, if that is the directory's only change. `told` has all names of the request.
-    pub fn follow(&mut self, told: &[Told]) {
-        for gone in told.iter().filter(|told| told.leads_to.is_none()) {
+    /// Follows this client's removal or rename, if that is the directory's only change. `post_op` has all names of the request.
+    pub fn follow(&mut self, post_op: &[PostOpEntry]) {
+        for gone in post_op.iter().filter(|post_op| post_op.leads_to.is_none()) {
             let Attr { inode, version, .. } = gone.directory;
             if let Some(listing) = self.by_directory.get_mut(&inode)
                 && listing.is_complete
                 && listing.version + 1 == version
                 && let Some((&cookie, (name, ..))) = listing.entries.iter_mut().find(|(_, entry)| entry.0 == gone.name)
             {
-                match told.iter().find(|new| new.directory.inode == inode && new.leads_to.is_some()) {
+                match post_op.iter().find(|new| new.directory.inode == inode && new.leads_to.is_some()) {
                     Some(new) => *name = new.name.clone(),
                     None => _ = listing.entries.remove(&cookie),
                 }

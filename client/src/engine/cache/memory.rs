@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::time::Duration;
 
-use dfs_proto::msg::meta::{FileRead, LockClaim, LockRange, Told};
-use dfs_proto::msg::watches::Parent;
+use dfs_proto::msg::caching::Parent;
+use dfs_proto::msg::meta::{FileRead, LockClaim, LockRange, PostOpEntry};
 use dfs_proto::{Attr, FileKind, InodeId, Name, RequestId, XattrValue};
 use dfs_rpc::Moment;
 
@@ -133,19 +133,19 @@ impl Memory {
 
     /// As `forget_own` and `change_ended`, for a change that was sent at `asked`. It then caches the entries in the
     /// reply, except those that something else has invalidated meanwhile.
-    pub fn change_told(
+    pub fn learn_from_change(
         &mut self,
         concerned: &Concerned,
         inodes: &[InodeId],
         asked: Asked,
-        told: &[Told],
+        post_op: &[PostOpEntry],
         valid_until: Moment,
     ) {
-        let fresh: Vec<&Told> = told
+        let fresh: Vec<&PostOpEntry> = post_op
             .iter()
-            .filter(|told| {
-                let leads_to = told.leads_to.as_ref().map_or(told.directory.inode, |attr| attr.inode);
-                self.may_learn(asked, &[told.directory.inode, leads_to])
+            .filter(|post_op| {
+                let leads_to = post_op.leads_to.as_ref().map_or(post_op.directory.inode, |attr| attr.inode);
+                self.may_learn(asked, &[post_op.directory.inode, leads_to])
             })
             .collect();
         let parents = concerned.names.iter().map(|(parent, _)| *parent);
@@ -155,19 +155,19 @@ impl Memory {
         self.change_ended(concerned);
         // No other invalidation can come between the one above and this update.
         let now = Asked { clock: self.clock, ..asked };
-        for told in &fresh {
-            self.learn_attr(now, &told.directory, valid_until);
-            self.learn_name(now, told.directory.inode, &told.name, told.leads_to.as_ref(), valid_until);
+        for post_op in &fresh {
+            self.learn_attr(now, &post_op.directory, valid_until);
+            self.learn_name(now, post_op.directory.inode, &post_op.name, post_op.leads_to.as_ref(), valid_until);
         }
         if dropped != self.dropped {
             return;
         }
         // A complete directory has lost only these names, and they are cached again.
         if fresh.len() == concerned.names.len() {
-            self.listings.follow(told);
+            self.listings.follow(post_op);
             whole.into_iter().for_each(|(directory, listed)| self.set_whole(directory, listed));
         }
-        let empty = fresh.iter().filter(|told| told.empty).filter_map(|told| told.leads_to.as_ref());
+        let empty = fresh.iter().filter(|post_op| post_op.empty).filter_map(|post_op| post_op.leads_to.as_ref());
         empty.for_each(|attr| self.set_whole(attr.inode, Vec::new()));
     }
 
@@ -192,11 +192,11 @@ impl Memory {
     /// of the reply. The session keeps its cache registrations for what it changes, but a commit adds none.
     pub fn committed(&mut self, asked: Asked, files: &[Attr], forget: impl FnOnce(&mut Memory)) {
         let is_newer = |attr: &Attr| self.attrs.get(&attr.inode).is_some_and(|cached| cached.version < attr.version);
-        let is_watched = |attr: &&Attr| attr.nlink > 0 && is_newer(attr) && self.may_learn(asked, &[attr.inode]);
-        let watched: Vec<&Attr> = files.iter().filter(is_watched).collect();
+        let is_registered = |attr: &&Attr| attr.nlink > 0 && is_newer(attr) && self.may_learn(asked, &[attr.inode]);
+        let registered: Vec<&Attr> = files.iter().filter(is_registered).collect();
         forget(self);
         let now = Asked { clock: self.clock, ..asked };
-        watched.into_iter().for_each(|attr| self.learn_attr(now, attr, self.valid_until));
+        registered.into_iter().for_each(|attr| self.learn_attr(now, attr, self.valid_until));
     }
 
     /// Call before a request is sent.
@@ -549,7 +549,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_that_was_overtaken_by_a_revocation_is_not_learned() {
+    fn an_answer_that_was_overtaken_by_an_invalidation_is_not_learned() {
         let mut memory = Memory::new();
         let asked = memory.ask(at(0));
         memory.forget(&[FILE]);
@@ -578,8 +578,8 @@ mod tests {
         assert_eq!(memory.entries, 1);
     }
 
-    fn told(directory: InodeId, name: &Name, leads_to: Option<Attr>, empty: bool) -> Told {
-        Told { directory: attr(directory), name: name.clone(), leads_to, empty }
+    fn post_op(directory: InodeId, name: &Name, leads_to: Option<Attr>, empty: bool) -> PostOpEntry {
+        PostOpEntry { directory: attr(directory), name: name.clone(), leads_to, empty }
     }
 
     /// Begins a change of this name.
@@ -594,12 +594,12 @@ mod tests {
     const NEW: InodeId = InodeId(5);
     fn make_directory(memory: &mut Memory) {
         let (concerned, asked) = change(memory, DIR, &name("new"));
-        let told = told(DIR, &name("new"), Some(attr(NEW)), true);
-        memory.change_told(&concerned, &[DIR], asked, &[told], at(400));
+        let post_op = post_op(DIR, &name("new"), Some(attr(NEW)), true);
+        memory.learn_from_change(&concerned, &[DIR], asked, &[post_op], at(400));
     }
 
     #[test]
-    fn what_an_own_change_was_told_is_remembered() {
+    fn what_an_own_change_was_told_is_cached() {
         let mut memory = Memory::new();
         make_directory(&mut memory);
         assert_eq!(memory.name(DIR, &name("new"), at(1)), Some(Some(&attr(NEW))));
@@ -607,7 +607,7 @@ mod tests {
         assert_eq!(memory.name(DIR, &name("other"), at(1)), None, "nobody said what else there is");
         let (concerned, asked) = change(&mut memory, DIR, &name("new"));
         assert_eq!(memory.name(DIR, &name("new"), at(1)), None, "it is on its way");
-        memory.change_told(&concerned, &[DIR, NEW], asked, &[told(DIR, &name("new"), None, false)], at(400));
+        memory.learn_from_change(&concerned, &[DIR, NEW], asked, &[post_op(DIR, &name("new"), None, false)], at(400));
         assert_eq!(memory.name(DIR, &name("new"), at(1)), Some(None));
         assert_eq!(memory.attr(NEW, at(1)), None);
         assert!(memory.changing.is_empty() && memory.changing_names.is_empty());
@@ -621,7 +621,13 @@ mod tests {
         assert_eq!(memory.name(NEW, &name("a"), at(400)), None, "nothing is believed for longer");
         let (concerned, asked) = change(&mut memory, NEW, &name("a"));
         assert_eq!(memory.name(NEW, &name("a"), at(1)), None);
-        memory.change_told(&concerned, &[NEW], asked, &[told(NEW, &name("a"), Some(attr(FILE)), false)], at(400));
+        memory.learn_from_change(
+            &concerned,
+            &[NEW],
+            asked,
+            &[post_op(NEW, &name("a"), Some(attr(FILE)), false)],
+            at(400),
+        );
         assert_eq!(memory.name(NEW, &name("a"), at(1)), Some(Some(&attr(FILE))));
         assert_eq!(memory.name(NEW, &name("b"), at(1)), Some(None));
         // The reply to this change reports no entries.
@@ -637,13 +643,19 @@ mod tests {
     }
 
     #[test]
-    fn what_was_told_and_overtaken_is_not_remembered() {
+    fn what_was_told_and_overtaken_is_not_cached() {
         let mut memory = Memory::new();
         make_directory(&mut memory);
         let (concerned, asked) = change(&mut memory, NEW, &name("a"));
         // Another client changes the directory, either before or after the leader made the answer.
         memory.forget(&[NEW]);
-        memory.change_told(&concerned, &[NEW], asked, &[told(NEW, &name("a"), Some(attr(FILE)), false)], at(400));
+        memory.learn_from_change(
+            &concerned,
+            &[NEW],
+            asked,
+            &[post_op(NEW, &name("a"), Some(attr(FILE)), false)],
+            at(400),
+        );
         assert_eq!(memory.name(NEW, &name("a"), at(1)), None);
         assert_eq!(memory.name(NEW, &name("b"), at(1)), None);
         assert_eq!(memory.attr(NEW, at(1)), None);
@@ -652,9 +664,21 @@ mod tests {
         make_directory(&mut memory);
         let (first, asked_first) = change(&mut memory, NEW, &name("a"));
         let (second, asked_second) = change(&mut memory, NEW, &name("b"));
-        memory.change_told(&second, &[NEW], asked_second, &[told(NEW, &name("b"), Some(attr(FILE)), false)], at(400));
+        memory.learn_from_change(
+            &second,
+            &[NEW],
+            asked_second,
+            &[post_op(NEW, &name("b"), Some(attr(FILE)), false)],
+            at(400),
+        );
         assert_eq!(memory.attr(NEW, at(1)), None, "another change of it is under way");
-        memory.change_told(&first, &[NEW], asked_first, &[told(NEW, &name("a"), Some(attr(FILE)), false)], at(400));
+        memory.learn_from_change(
+            &first,
+            &[NEW],
+            asked_first,
+            &[post_op(NEW, &name("a"), Some(attr(FILE)), false)],
+            at(400),
+        );
         assert_eq!(memory.name(NEW, &name("a"), at(1)), None);
         assert_eq!(memory.name(NEW, &name("c"), at(1)), None);
         assert_eq!(memory.attr(NEW, at(1)), None);
@@ -663,7 +687,7 @@ mod tests {
         make_directory(&mut memory);
         let (concerned, asked) = change(&mut memory, NEW, &name("a"));
         memory.entries = ENTRIES_MAX;
-        memory.change_told(&concerned, &[], asked, &[told(NEW, &name("a"), Some(attr(FILE)), false)], at(400));
+        memory.learn_from_change(&concerned, &[], asked, &[post_op(NEW, &name("a"), Some(attr(FILE)), false)], at(400));
         assert_eq!(memory.name(NEW, &name("b"), at(1)), None);
     }
 

@@ -14,18 +14,18 @@ use crate::engine::client::Client;
 impl Client {
     /// Does nothing for a client whose view differs from the leader's: one that writes behind, or has a restricted key.
     pub fn cache_paths(self: &Arc<Self>) {
-        if self.private.is_wanted() || self.key.is_restricted() {
+        if self.delegated.is_wanted() || self.key.is_restricted() {
             return;
         }
-        if !self.watch.paths.swap(true, Ordering::SeqCst) && !self.options.remember {
-            self.spawn_watcher();
+        if !self.cache.paths.swap(true, Ordering::SeqCst) && !self.options.cache_metadata {
+            self.spawn_cache_stream();
         }
     }
 
     /// Snapshots appear and disappear without an invalidation of any cached inode, so their paths are not cached.
     pub fn may_cache_path(&self, names: &[Name]) -> bool {
         let is_snapshot = names.first().is_some_and(|name| name.as_bytes() == SnapshotId::DIRECTORY.as_bytes());
-        self.watch.caches_paths() && !is_snapshot
+        self.cache.caches_paths() && !is_snapshot
     }
 
     /// The leader's answer for a path from the root, if the cache can give it.
@@ -33,7 +33,7 @@ impl Client {
         if !self.may_cache_path(names) {
             return None;
         }
-        resolve(&self.watch.memory.lock(), caller, names, Moment::now())
+        resolve(&self.cache.memory.lock(), caller, names, Moment::now())
     }
 }
 

@@ -2,31 +2,31 @@
 
 use std::sync::{Arc, Weak};
 
+use dfs_proto::msg::caching::Invalidation;
 use dfs_proto::msg::calls::ServiceReply;
 use dfs_proto::msg::clients::Inquiry;
-use dfs_proto::msg::meta::{MetaRequest, Revocation, RevocationDone};
-use dfs_proto::msg::watches::Invalidation;
+use dfs_proto::msg::meta::{InvalidateInodes, InvalidationAck, MetaRequest};
 use dfs_proto::{SessionId, WireError};
 use dfs_rpc::{Connection, RecvStream, RpcError, SendStream};
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::{Life, PAUSE, Watch};
+use super::{CacheStream, MetadataCache, PAUSE};
 use crate::cluster::leader::{ATTEMPT, Group};
 use crate::engine::client::Client;
 use crate::engine::rights::{self, Recall};
 use crate::engine::{eviction, locks};
 
-pub(super) async fn keep_watching(
+pub(super) async fn keep_stream_open(
     client: Weak<Client>,
     group: Arc<Group>,
-    watch: Arc<Watch>,
+    cache: Arc<MetadataCache>,
     stopped: CancellationToken,
 ) {
     loop {
         tokio::select! {
             () = stopped.cancelled() => return,
-            () = watch.wanted.notified() => {}
+            () = cache.wanted.notified() => {}
         }
         // Holding the client while the stream lives would keep it from being dropped.
         let session = match client.upgrade() {
@@ -36,14 +36,14 @@ pub(super) async fn keep_watching(
         if let Some(session) = session {
             let ended = tokio::select! {
                 () = stopped.cancelled() => return,
-                ended = watch_once(&client, &group, &watch, session.id()) => ended,
+                ended = follow_stream(&client, &group, &cache, session.id()) => ended,
             };
             debug!(session = %session.id(), ?ended, "the cache invalidation stream ended");
-            watch.over();
+            cache.over();
             // The next stream starts without cache registrations, so the kernel must cache nothing.
-            watch.lent.take_all_back().await;
+            cache.kernel_leases.invalidate_all().await;
             // Without a stream, the leader cannot ask this client for anything, such as a flush.
-            watch.wanted.notify_one();
+            cache.wanted.notify_one();
         }
         tokio::select! {
             () = stopped.cancelled() => return,
@@ -53,55 +53,62 @@ pub(super) async fn keep_watching(
 }
 
 /// Handles invalidations until the stream ends.
-async fn watch_once(client: &Weak<Client>, group: &Group, watch: &Watch, session: SessionId) -> Result<(), RpcError> {
+async fn follow_stream(
+    client: &Weak<Client>,
+    group: &Group,
+    cache: &MetadataCache,
+    session: SessionId,
+) -> Result<(), RpcError> {
     let (leader, connection) = group.leader_connection().await?;
     let opened = tokio::time::timeout(ATTEMPT, open(&connection, session)).await;
-    let (life, mut send, mut recv) = opened.unwrap_or(Err(RpcError::Timeout(ATTEMPT.as_millis())))?;
-    watch.memory.lock().clear();
-    *watch.life.lock() = Some(life);
+    let (cache_stream, mut send, mut recv) = opened.unwrap_or(Err(RpcError::Timeout(ATTEMPT.as_millis())))?;
+    cache.memory.lock().clear();
+    *cache.cache_stream.lock() = Some(cache_stream);
     tokio::select! {
-        ended = hear(client, watch, session, &mut send, &mut recv) => ended,
+        ended = hear(client, cache, session, &mut send, &mut recv) => ended,
         // A dead leader's stream stays silent, and does not even report its end.
         next = group.other_leader(leader) => {
             debug!(next, "the leader has changed");
             Ok(())
         }
-        () = watch.broken.notified() => Ok(()),
+        () = cache.broken.notified() => Ok(()),
     }
 }
 
-async fn open(connection: &Connection, session: SessionId) -> Result<(Life, SendStream, RecvStream), RpcError> {
+async fn open(connection: &Connection, session: SessionId) -> Result<(CacheStream, SendStream, RecvStream), RpcError> {
     let (mut send, mut recv) = connection.open().await?;
-    send.send(&MetaRequest::WatchStream { session }).await?;
+    send.send(&MetaRequest::OpenCacheStream { session }).await?;
     match recv.recv::<Result<ServiceReply, WireError>>().await?.map_err(RpcError::Refused)? {
-        ServiceReply::Watching { life } => Ok((Life { session, number: life }, send, recv)),
+        ServiceReply::CacheStreamOpened { cache_stream } => {
+            Ok((CacheStream { session, number: cache_stream }, send, recv))
+        }
         _ => Err(RpcError::Malformed("unexpected reply to WatchStream".into())),
     }
 }
 
 async fn hear(
     client: &Weak<Client>,
-    watch: &Watch,
+    cache: &MetadataCache,
     session: SessionId,
     send: &mut SendStream,
     recv: &mut RecvStream,
 ) -> Result<(), RpcError> {
     loop {
         let message = recv.recv_optional::<Invalidation>().await?;
-        let Some(Invalidation { revocation, entries, moved, lock_waiters, inquiry }) = message else { return Ok(()) };
-        let Revocation { number, inodes, recalled, store } = revocation;
+        let Some(Invalidation { base, entries, moved, lock_waiters, inquiry }) = message else { return Ok(()) };
+        let InvalidateInodes { number, inodes, recalled, store } = base;
         {
-            let mut memory = watch.memory.lock();
+            let mut memory = cache.memory.lock();
             memory.forget_moved(&moved);
             memory.forget(&inodes);
             memory.forget_contents(&entries);
         }
         let changed = [&inodes[..], &entries].concat();
         if let Some(client) = client.upgrade() {
-            client.private.others_changed(&changed);
+            client.delegated.others_changed(&changed);
             client.close_invalidated(&inodes, number == 0).await;
         }
-        watch.lent.take_back_for_others(&changed, &inodes, &moved).await;
+        cache.kernel_leases.invalidate_for_others(&changed, &inodes, &moved).await;
         if let Some(client) = client.upgrade().filter(|_| !recalled.is_empty()) {
             rights::recall(&client, Recall::Delegations { session, inodes: recalled, lock_waiters });
         }
@@ -114,6 +121,6 @@ async fn hear(
             Some((Inquiry::Evict, client)) => eviction::leave_soon(&client, session),
             None => {}
         }
-        send.send(&RevocationDone { number }).await?;
+        send.send(&InvalidationAck { number }).await?;
     }
 }

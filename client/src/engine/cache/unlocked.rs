@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use dfs_proto::msg::caching::locks_of;
 use dfs_proto::msg::meta::{Answer, LockClaim, LockMode, LockRange, Query};
-use dfs_proto::msg::watches::locks_of;
 use dfs_proto::{Caller, InodeId, SessionId};
 use dfs_rpc::Moment;
 
@@ -61,12 +61,12 @@ impl Client {
         inode: InodeId,
         claim: LockClaim,
     ) -> Result<Option<(SessionId, LockClaim)>> {
-        if self.watch.memory.lock().is_unlocked(locks_of(inode), &claim, Moment::now()) {
+        if self.cache.memory.lock().is_unlocked(locks_of(inode), &claim, Moment::now()) {
             return Ok(None);
         }
         // The answer for the rest of the file also serves the next blocks.
         let rest = LockClaim { range: LockRange { last: u64::MAX, ..claim.range }, ..claim };
-        match self.watched(&Caller::ROOT, Query::TestLock { inode, claim: rest }).await? {
+        match self.query_and_cache(&Caller::ROOT, Query::TestLock { inode, claim: rest }).await? {
             Answer::Lock(found) => Ok(found.filter(|(_, held)| held.range.overlaps(&claim.range))),
             _ => Err(unexpected_answer("TestLock")),
         }

@@ -23,7 +23,7 @@ const REST: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(super) struct Listed {
     /// For each directory, when the kernel's cached names in it expire.
-    lent: HashMap<InodeId, Moment>,
+    leased: HashMap<InodeId, Moment>,
     looks: u32,
     looked_at: Option<Moment>,
     rests_until: Option<Moment>,
@@ -41,46 +41,46 @@ impl Listed {
 
     /// Records a listing of the directory. Returns whether the kernel may cache its names until `end`.
     pub fn listed(&mut self, directory: InodeId, now: Moment, end: Moment) -> bool {
-        let lends = self.looks >= LOOKS
+        let grants_lease = self.looks >= LOOKS
             && self.looking(now)
             && self.rests_until.is_none_or(|until| until <= now)
-            && note(&mut self.lent, directory, now, end);
-        if lends {
+            && note(&mut self.leased, directory, now, end);
+        if grants_lease {
             self.looked_at = Some(now);
         }
-        lends
+        grants_lease
     }
 
     /// Call before this mount removes names in these directories. Returns when the last cached name in them expires.
     pub fn take_for_removal(&mut self, directories: impl Iterator<Item = InodeId>, now: Moment) -> Option<Moment> {
         self.rests_until = Some(now + REST);
-        self.lent_until(directories, now)
+        self.leased_until(directories, now)
     }
 
     /// As `take_for_removal`, for any change by another client.
     pub fn take_for_others(&mut self, directories: &[InodeId], now: Moment) -> Option<Moment> {
-        let last = self.lent_until(directories.iter().copied(), now)?;
+        let last = self.leased_until(directories.iter().copied(), now)?;
         self.rests_until = Some(now + REST);
         Some(last)
     }
 
     /// When the last cached name expires.
     pub fn last(&self) -> Option<Moment> {
-        self.lent.values().copied().max()
+        self.leased.values().copied().max()
     }
 
     fn looking(&self, now: Moment) -> bool {
         self.looked_at.is_some_and(|at| now.since(at) < PAUSE)
     }
 
-    pub fn lent_until(&self, directories: impl Iterator<Item = InodeId>, now: Moment) -> Option<Moment> {
-        directories.filter_map(|directory| self.lent.get(&directory).copied()).filter(|until| *until > now).max()
+    pub fn leased_until(&self, directories: impl Iterator<Item = InodeId>, now: Moment) -> Option<Moment> {
+        directories.filter_map(|directory| self.leased.get(&directory).copied()).filter(|until| *until > now).max()
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::LENT_MAX;
+    use super::super::LEASED_MAX;
     use super::*;
 
     const DIR: InodeId = InodeId(2);
@@ -96,7 +96,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_lent_to_who_looks_at_them_and_as_long_as_he_does() {
+    fn names_are_leased_to_who_looks_at_them_and_as_long_as_he_does() {
         let (mut listed, start) = (Listed::default(), Moment::now());
         assert!(!list(&mut listed, DIR, start));
         (1..LOOKS).for_each(|_| listed.looked_up(start));
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_lent_while_names_are_removed() {
+    fn nothing_is_leased_while_names_are_removed() {
         let (mut listed, start) = (Listed::default(), Moment::now());
         look(&mut listed, start);
         assert!(list(&mut listed, DIR, start));
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_of_others_wait_and_then_nothing_is_lent_for_a_while() {
+    fn changes_of_others_wait_and_then_nothing_is_leased_for_a_while() {
         let (mut listed, start) = (Listed::default(), Moment::now());
         look(&mut listed, start);
         assert!(list(&mut listed, DIR, start));
@@ -140,10 +140,10 @@ mod tests {
     }
 
     #[test]
-    fn no_more_directories_are_lent_than_there_is_room_for() {
+    fn no_more_directories_are_leased_than_there_is_room_for() {
         let (mut listed, start) = (Listed::default(), Moment::now());
         look(&mut listed, start);
-        let lent = (0..LENT_MAX as u64 + 10).filter(|inode| list(&mut listed, InodeId(*inode), start)).count();
-        assert_eq!((lent, listed.lent.len()), (LENT_MAX, LENT_MAX));
+        let leased = (0..LEASED_MAX as u64 + 10).filter(|inode| list(&mut listed, InodeId(*inode), start)).count();
+        assert_eq!((leased, listed.leased.len()), (LEASED_MAX, LEASED_MAX));
     }
 }

@@ -35,12 +35,12 @@ struct Walk {
     looked_up: u32,
     /// When the count began or, once the name has a TTL, when it was last looked up.
     since: Moment,
-    lent_until: Moment,
+    leased_until: Moment,
 }
 
 impl Walk {
     fn new(parent: InodeId, name: &Name, now: Moment) -> Walk {
-        Walk { parent, name: name.clone(), looked_up: 0, since: now, lent_until: now }
+        Walk { parent, name: name.clone(), looked_up: 0, since: now, leased_until: now }
     }
 }
 
@@ -48,7 +48,7 @@ impl Walked {
     /// Records a look-up that found this directory. Returns whether the kernel may cache the name until `end`.
     pub fn looked_up(&mut self, parent: InodeId, name: &Name, directory: InodeId, now: Moment, end: Moment) -> bool {
         if self.directories.len() >= WALKED_MAX && !self.directories.contains_key(&directory) {
-            self.directories.retain(|_, walk| walk.lent_until > now || now.since(walk.since) < PAUSE);
+            self.directories.retain(|_, walk| walk.leased_until > now || now.since(walk.since) < PAUSE);
             if self.directories.len() >= WALKED_MAX {
                 return false;
             }
@@ -56,7 +56,7 @@ impl Walked {
         let walk = self.directories.entry(directory).or_insert_with(|| Walk::new(parent, name, now));
         if (walk.parent, &walk.name) != (parent, name) {
             // The kernel may still cache the directory under its old name.
-            if walk.lent_until > now {
+            if walk.leased_until > now {
                 return false;
             }
             *walk = Walk::new(parent, name, now);
@@ -68,11 +68,11 @@ impl Walked {
             walk.since = now;
         }
         walk.looked_up = walk.looked_up.saturating_add(1);
-        let lends = walk.looked_up > OFTEN && self.rests_until.is_none_or(|until| until <= now);
-        if lends {
-            walk.lent_until = walk.lent_until.max(end);
+        let grants_lease = walk.looked_up > OFTEN && self.rests_until.is_none_or(|until| until <= now);
+        if grants_lease {
+            walk.leased_until = walk.leased_until.max(end);
         }
-        lends
+        grants_lease
     }
 
     /// Whether the name of this directory is looked up frequently.
@@ -92,18 +92,18 @@ impl Walked {
 
     /// When the last cached name expires.
     pub fn last(&self) -> Option<Moment> {
-        self.directories.values().map(|walk| walk.lent_until).max()
+        self.directories.values().map(|walk| walk.leased_until).max()
     }
 
     /// As `last`, for the names in one directory.
     pub fn last_in(&self, parent: InodeId) -> Option<Moment> {
-        self.directories.values().filter(|walk| walk.parent == parent).map(|walk| walk.lent_until).max()
+        self.directories.values().filter(|walk| walk.parent == parent).map(|walk| walk.leased_until).max()
     }
 
     fn rest(&mut self, now: Moment, concerned: impl Fn(&InodeId, &Walk) -> bool) -> Option<Moment> {
-        let lent =
-            self.directories.iter().filter(|(directory, walk)| walk.lent_until > now && concerned(directory, walk));
-        let last = lent.map(|(_, walk)| walk.lent_until).max()?;
+        let leased =
+            self.directories.iter().filter(|(directory, walk)| walk.leased_until > now && concerned(directory, walk));
+        let last = leased.map(|(_, walk)| walk.leased_until).max()?;
         self.rests_until = Some(now + REST);
         Some(last)
     }
@@ -125,19 +125,19 @@ mod tests {
         walked.looked_up(TOP, &name(called), directory, now, now + TERM)
     }
 
-    fn lent(walked: &mut Walked, called: &str, directory: InodeId, now: Moment) {
-        let lent = (0..=OFTEN).map(|_| look_up(walked, called, directory, now)).filter(|lent| *lent).count();
-        assert_eq!(lent, 1, "the last one");
+    fn leased(walked: &mut Walked, called: &str, directory: InodeId, now: Moment) {
+        let leased = (0..=OFTEN).map(|_| look_up(walked, called, directory, now)).filter(|leased| *leased).count();
+        assert_eq!(leased, 1, "the last one");
     }
 
     #[test]
-    fn only_what_is_looked_up_often_is_lent_and_as_long_as_it_is() {
+    fn only_what_is_looked_up_often_is_leased_and_as_long_as_it_is() {
         let (mut walked, start) = (Walked::default(), Moment::now());
         for nth in 0..4 * OFTEN {
             assert!(!look_up(&mut walked, "rare", InodeId(3), start + nth * PAUSE / OFTEN), "{nth}");
         }
         assert!(!walked.is_walked(InodeId(3), start));
-        lent(&mut walked, "dir", DIR, start);
+        leased(&mut walked, "dir", DIR, start);
         assert!(walked.is_walked(DIR, start) && !walked.is_walked(DIR, start + PAUSE));
         // The kernel repeats the look-up only after the TTL has expired.
         let times = (1..20).map(|nth| start + nth * TERM);
@@ -146,9 +146,9 @@ mod tests {
     }
 
     #[test]
-    fn a_change_waits_for_the_name_that_it_changes_and_then_none_is_lent_for_a_while() {
+    fn a_change_waits_for_the_name_that_it_changes_and_then_none_is_leased_for_a_while() {
         let (mut walked, start) = (Walked::default(), Moment::now());
-        lent(&mut walked, "dir", DIR, start);
+        leased(&mut walked, "dir", DIR, start);
         assert_eq!(walked.take(&[(TOP, name("other")), (DIR, name("dir"))], start), None);
         assert_eq!(walked.take_in(&[DIR], &[TOP], start), None);
         assert!(look_up(&mut walked, "dir", DIR, start), "nobody had to wait");
@@ -157,17 +157,17 @@ mod tests {
         assert!(!look_up(&mut walked, "dir", DIR, start));
         assert!((0..2 * OFTEN).all(|_| !look_up(&mut walked, "another", InodeId(3), start)));
         assert_eq!(walked.take(&[(TOP, name("dir"))], start + TERM), None, "it is over");
-        lent(&mut walked, "dir", DIR, start + REST);
+        leased(&mut walked, "dir", DIR, start + REST);
         assert_eq!(walked.last(), Some(start + REST + TERM));
     }
 
     #[test]
-    fn under_a_new_name_it_is_lent_when_the_old_one_is_over() {
+    fn under_a_new_name_it_is_leased_when_the_old_one_is_over() {
         let (mut walked, start) = (Walked::default(), Moment::now());
-        lent(&mut walked, "dir", DIR, start);
+        leased(&mut walked, "dir", DIR, start);
         assert!((0..2 * OFTEN).all(|_| !look_up(&mut walked, "moved", DIR, start)));
         assert_eq!(walked.take(&[(TOP, name("dir"))], start), Some(start + TERM));
-        lent(&mut walked, "moved", DIR, start + REST);
+        leased(&mut walked, "moved", DIR, start + REST);
         assert_eq!(walked.take(&[(TOP, name("dir"))], start + REST), None);
     }
 
@@ -183,6 +183,6 @@ mod tests {
         assert!((0..2 * OFTEN).all(|_| !look_up(&mut walked, "late", InodeId(u64::MAX), start)));
         fill(&mut walked, start + PAUSE);
         assert_eq!(walked.directories.len(), WALKED_MAX);
-        lent(&mut walked, "late", InodeId(u64::MAX), start + PAUSE + PAUSE);
+        leased(&mut walked, "late", InodeId(u64::MAX), start + PAUSE + PAUSE);
     }
 }

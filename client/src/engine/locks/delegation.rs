@@ -9,7 +9,7 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;
 use tracing::debug;
 
-use super::book::{Book, LOCK_TURN, SavedBook};
+use super::lock_table::{LOCK_TURN, LockTable, SavedLockTable};
 use crate::cluster::session::{Session, session_lost};
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
@@ -24,17 +24,17 @@ const DELEGATIONS_MAX: usize = 1024;
 
 /// Whether the local lock table grants the file's locks. It does so until the return has replicated them, for which the
 /// return locks the table.
-pub(crate) fn decides(client: &Client, inode: InodeId, book: &Book) -> bool {
-    client.rights.with(|table| table.has_held(Kind::Locks, inode, book.session()))
+pub(crate) fn decides(client: &Client, inode: InodeId, lock_table: &LockTable) -> bool {
+    client.rights.with(|table| table.has_held(Kind::Locks, inode, lock_table.session()))
 }
 
 /// Whether the next lock has to wait until the delegation is returned. It would otherwise have to be replicated, and would keep
 /// the next session from getting the delegation.
-pub(crate) fn is_due(client: &Arc<Client>, inode: InodeId, book: &Book) -> bool {
+pub(crate) fn is_due(client: &Arc<Client>, inode: InodeId, lock_table: &LockTable) -> bool {
     rights::advance(client);
     client
         .rights
-        .with(|table| table.is_returning(Kind::Locks, inode) || book.is_full() && table.has(Kind::Locks, inode))
+        .with(|table| table.is_returning(Kind::Locks, inode) || lock_table.is_full() && table.has(Kind::Locks, inode))
 }
 
 /// The caller must not have the file's lock table locked.
@@ -47,35 +47,35 @@ pub(crate) async fn ask(
     client: &Arc<Client>,
     session: Arc<Session>,
     inode: InodeId,
-    mut book: OwnedMutexGuard<Book>,
-) -> Result<OwnedMutexGuard<Book>> {
+    mut lock_table: OwnedMutexGuard<LockTable>,
+) -> Result<OwnedMutexGuard<LockTable>> {
     let has_room = client.rights.with(|table| table.inodes(Kind::Locks).count() < DELEGATIONS_MAX);
     let Some(asking) = has_room.then(|| Asking::begin(client, session.id(), Kind::Locks, inode)).flatten() else {
-        book.not_delegated(Usage::default());
-        return Ok(book);
+        lock_table.not_delegated(Usage::default());
+        return Ok(lock_table);
     };
-    book.request_delegation();
+    lock_table.request_delegation();
     let (deadline, client) = (client.deadline(), client.clone());
     let asked = tokio::spawn(async move {
         let op = Op::Lock { inode, claim: LockClaim::DELEGATION };
         match client.stopped.run_until_cancelled(client.mutate_in(&session, &Caller::ROOT, op, Deadline::NEVER)).await {
             Some(Ok(_)) => {
                 debug!(%inode, "received the lock delegation");
-                book.delegated();
+                lock_table.delegated();
                 // The caller is about to take its lock.
                 client.rights.with(|table| table.set_in_use(Kind::Locks, inode, true));
                 asking.granted(Some(Turn::begin(Instant::now(), LOCK_TURN)));
             }
             Some(Err(failed)) if failed.error.kind == ErrorKind::WouldBlock => {
-                book.not_delegated(Usage::default());
+                lock_table.not_delegated(Usage::default());
                 asking.refused();
             }
             _ => drop(asking),
         }
-        book
+        lock_table
     });
-    let book = deadline.bound("acquiring the file's lock delegation", asked).await?;
-    book.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))
+    let lock_table = deadline.bound("acquiring the file's lock delegation", asked).await?;
+    lock_table.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))
 }
 
 /// Records that the local lock table has granted a lock.
@@ -86,9 +86,9 @@ pub(crate) fn locked(client: &Client, inode: InodeId) {
     });
 }
 
-pub(crate) fn unlocked(client: &Client, inode: InodeId, book: &Book) {
+pub(crate) fn unlocked(client: &Client, inode: InodeId, lock_table: &LockTable) {
     client.rights.with(|table| {
-        table.set_in_use(Kind::Locks, inode, !book.is_empty());
+        table.set_in_use(Kind::Locks, inode, !lock_table.is_empty());
         table.turn(Kind::Locks, inode).into_iter().for_each(|turn| turn.call_ended(Instant::now()));
     });
 }
@@ -97,7 +97,7 @@ pub(crate) fn unlocked(client: &Client, inode: InodeId, book: &Book) {
 pub(crate) fn prolong_turns(client: &Client) {
     for inode in client.rights.with(|table| table.waiting(Kind::Locks)) {
         let is_storing = client.files.get(inode).is_some_and(|file| !file.inner.lock().commit_marks.is_empty());
-        if is_storing || client.holding.is_opening(inode) {
+        if is_storing || client.open_files.is_opening(inode) {
             client
                 .rights
                 .with(|table| table.turn(Kind::Locks, inode).map(|turn| turn.waits_for_leader(Instant::now())));
@@ -106,25 +106,25 @@ pub(crate) fn prolong_turns(client: &Client) {
 }
 
 /// Returns all lock delegations, and lists the locks that the session then has.
-pub(crate) async fn save(client: &Arc<Client>) -> Result<Vec<(InodeId, SavedBook)>> {
-    let saved = client.locks.all().into_iter().map(|(inode, book)| async move {
+pub(crate) async fn save(client: &Arc<Client>) -> Result<Vec<(InodeId, SavedLockTable)>> {
+    let saved = client.locks.all().into_iter().map(|(inode, lock_table)| async move {
         // A request that is in flight has the lock table locked.
-        drop(book.lock().await);
+        drop(lock_table.lock().await);
         give_back(client, inode).await?;
-        Ok::<_, Error>((inode, book.lock().await.save()))
+        Ok::<_, Error>((inode, lock_table.lock().await.save()))
     });
     futures::future::try_join_all(saved).await
 }
 
 pub(crate) struct LockReturn {
     inode: InodeId,
-    book: OwnedMutexGuard<Book>,
+    lock_table: OwnedMutexGuard<LockTable>,
 }
 
 impl Steps for LockReturn {
     async fn drain(client: &Arc<Client>, order: &Return) -> LockReturn {
         let (inode, session) = (order.inodes[0], order.session.expect("a delegation has a session"));
-        LockReturn { inode, book: client.locks.of(inode, session).lock_owned().await }
+        LockReturn { inode, lock_table: client.locks.of(inode, session).lock_owned().await }
     }
 
     /// The next holder of a lock has to find what was written under the earlier ones.
@@ -142,7 +142,7 @@ impl Steps for LockReturn {
 
     async fn send(&self, client: &Arc<Client>, session: &Arc<Session>) -> Result<()> {
         let inode = self.inode;
-        let held: Vec<_> = self.book.held().map(|claim| Op::Lock { inode, claim }).collect();
+        let held: Vec<_> = self.lock_table.held().map(|claim| Op::Lock { inode, claim }).collect();
         for op in held.into_iter().chain([Op::Unlock { inode, owner: LockOwner::DELEGATION, range: LockRange::ALL }]) {
             match client.mutate_in(session, &Caller::ROOT, op, Deadline::NEVER).await {
                 // The file is gone, and its locks with it.
@@ -154,6 +154,6 @@ impl Steps for LockReturn {
     }
 
     fn finish(&mut self, client: &Arc<Client>) {
-        self.book.not_delegated(client.rights.with(|table| table.usage(Kind::Locks, self.inode, Instant::now())));
+        self.lock_table.not_delegated(client.rights.with(|table| table.usage(Kind::Locks, self.inode, Instant::now())));
     }
 }

@@ -9,7 +9,7 @@ use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
 use futures::stream::{self, StreamExt};
 use tracing::{info, warn};
 
-use super::books::SharedBook;
+use super::lock_tables::SharedLockTable;
 use crate::cluster::session::Session;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
@@ -39,23 +39,23 @@ pub(crate) struct Reclaim {
     from: SessionId,
     owners: Arc<dyn LockOwners>,
     /// The client does not drop a lock table while it is listed here.
-    books: Vec<(InodeId, SharedBook)>,
+    lock_tables: Vec<(InodeId, SharedLockTable)>,
 }
 
 impl Reclaim {
     /// `None` if no program has a lock.
     pub fn begin(client: &Client, from: SessionId) -> Option<Reclaim> {
         let owners = client.losses.lock_owners().filter(|owners| owners.any())?;
-        Some(Reclaim { from, owners, books: client.locks.all() })
+        Some(Reclaim { from, owners, lock_tables: client.locks.all() })
     }
 
     /// Waits for the calls that the expiry has interrupted.
     pub async fn held(&self) -> HeldLocks {
         let mut files = Vec::new();
-        for (inode, book) in &self.books {
-            let book = book.lock().await;
-            if book.session() == self.from && !book.is_empty() {
-                files.push((*inode, book.held().collect()));
+        for (inode, lock_table) in &self.lock_tables {
+            let lock_table = lock_table.lock().await;
+            if lock_table.session() == self.from && !lock_table.is_empty() {
+                files.push((*inode, lock_table.held().collect()));
             }
         }
         files

@@ -45,7 +45,9 @@ pub(crate) struct Reporter {
 /// The leader cannot ask a client that has no invalidation stream, so such a client reports its own process at a
 /// session's first lock.
 pub(crate) fn introduce(client: &Arc<Client>, session: SessionId) {
-    if !client.options.remember && client.locks.reporter.introduced.swap(session.0, Ordering::Relaxed) != session.0 {
+    if !client.options.cache_metadata
+        && client.locks.reporter.introduced.swap(session.0, Ordering::Relaxed) != session.0
+    {
         send_soon(client, session, None);
     }
 }
@@ -73,16 +75,16 @@ async fn compose(client: &Client, session: SessionId, only: Option<InodeId>) -> 
     let is_wanted = |inode: InodeId| only.is_none_or(|only| only == inode);
     let (until, mut listed) = (Instant::now() + PATIENCE, 0);
     let (mut delegated, mut owners) = (Vec::new(), HashMap::new());
-    for (inode, book) in client.locks.all() {
+    for (inode, lock_table) in client.locks.all() {
         if is_wanted(inode)
-            && let Ok(book) = timeout_at(until, book.lock()).await
-            && book.session() == session
+            && let Ok(lock_table) = timeout_at(until, lock_table.lock()).await
+            && lock_table.session() == session
         {
             // After a hand-over, only the lock table knows the process.
-            owners.extend(book.held().map(|claim| ((inode, claim.owner), (claim.process, None))));
-            if decides(client, inode, &book) {
-                listed += book.held().count().max(1);
-                delegated.extend((listed <= LOCKS_LISTED_MAX).then(|| (inode, book.held().collect())));
+            owners.extend(lock_table.held().map(|claim| ((inode, claim.owner), (claim.process, None))));
+            if decides(client, inode, &lock_table) {
+                listed += lock_table.held().count().max(1);
+                delegated.extend((listed <= LOCKS_LISTED_MAX).then(|| (inode, lock_table.held().collect())));
             }
         }
     }

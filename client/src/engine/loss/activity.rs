@@ -196,7 +196,7 @@ pub(crate) fn has_pending(client: &Client) -> bool {
         return false;
     }
     let _dropping = client.losses.dropping.lock();
-    client.private.has_unsent_changes()
+    client.delegated.has_unsent_changes()
         || client.writes.dirty_files().iter().any(|file| !file.inner.lock().writes.is_empty())
         || has_unreported(client)
 }

@@ -15,8 +15,8 @@ use crate::cluster::session::{Session, session_lost};
 use crate::config::{ClusterConfig, NodeAddr, Options};
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
+use crate::engine::delegated::Unsent;
 use crate::engine::locks::reclaim::Reclaim;
-use crate::engine::private::Unsent;
 use crate::error::{Error, Result};
 
 /// How often a replay asks whether safe mode has ended. The mount's calls wait meanwhile.
@@ -47,8 +47,8 @@ impl Client {
     /// Forgets the session, and empties the queue and the write buffer. The caller holds `Losses::dropping`.
     pub(super) fn take_pending(self: &Arc<Self>, session: SessionId) -> Pending {
         self.sessions.forget(session);
-        self.watch.session_over();
-        let steps = self.private.take_unsent(session);
+        self.cache.session_over();
+        let steps = self.delegated.take_unsent(session);
         let mut files = BTreeMap::new();
         self.abandon_writes(&session_lost(), |file| drop(files.insert(file.inode, self.take_unsaved(file))));
         self.files.session_over();
@@ -165,7 +165,7 @@ impl Client {
             if let Some(file) = empty.and_then(|inode| self.files.get(inode)) {
                 file.inner.lock().failures.note(error.clone());
             }
-            self.private.fail_next_sync(error);
+            self.delegated.fail_next_sync(error);
         }
         for (inode, cause) in &failed.files {
             let Some(unsaved) = files.remove(inode) else { continue };
@@ -178,6 +178,6 @@ impl Client {
         }
         let lost: Vec<_> = failed.files.into_keys().collect();
         self.losses.lock_owners().into_iter().for_each(|owners| owners.data_lost(&lost));
-        self.watch.lent.take_back_soon(lost);
+        self.cache.kernel_leases.invalidate_soon(lost);
     }
 }

@@ -65,7 +65,7 @@ pub(super) struct Outcomes {
 }
 
 impl Queue {
-    fn note_failure(&mut self, number: u64) {
+    fn record_failure(&mut self, number: u64) {
         self.unlogged += 1;
         let is_full = self.outcomes.failed.len() >= RUNS_MAX;
         match self.outcomes.failed.last_mut().filter(|run| is_full || run.0 + 1 == number) {
@@ -151,7 +151,7 @@ impl Folder {
         queue.outcomes.entries += 1;
         let number = queue.outcomes.entries;
         if queue.waiting_bytes >= WAITING_BYTES_MAX {
-            queue.note_failure(number);
+            queue.record_failure(number);
             return error!("cannot keep {}: the recovery folder's disk is too slow", entry.subject());
         }
         queue.waiting_bytes += bytes;
@@ -183,7 +183,7 @@ impl Folder {
                 Ok(file) => written.push((number, entry.subject().to_owned(), file)),
                 Err(error) => {
                     error!(%error, "cannot keep {} in the recovery folder", entry.subject());
-                    self.queue.lock().note_failure(number);
+                    self.queue.lock().record_failure(number);
                 }
             }
             let mut queue = self.queue.lock();
@@ -199,7 +199,7 @@ impl Folder {
                     (Ok(()), None) => {}
                     (Err(error), _) => {
                         error!(%error, "cannot sync {subject} in the recovery folder {}", folder.display());
-                        self.queue.lock().note_failure(*number);
+                        self.queue.lock().record_failure(*number);
                     }
                 }
             }

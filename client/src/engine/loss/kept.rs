@@ -65,7 +65,7 @@ impl Client {
         let knows_locks = self.sessions.current().is_some();
         let (reclaim, pending) = {
             let _dropping = self.losses.dropping.lock();
-            if !self.private.has_unsent_changes() && self.writes.dirty_files().is_empty() {
+            if !self.delegated.has_unsent_changes() && self.writes.dirty_files().is_empty() {
                 return None;
             }
             self.stopped.cancel();
@@ -170,7 +170,7 @@ impl Client {
         let mut lost = 0;
         let mut report = |what: &str, cause: &Error| {
             lost += 1;
-            self.private.fail_next_sync(self.losses.record(what, &expired(cause)));
+            self.delegated.fail_next_sync(self.losses.record(what, &expired(cause)));
         };
         for (index, cause) in &failed.steps {
             if let Some(what) = &record.steps[*index].what {

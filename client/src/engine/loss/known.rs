@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashSet};
 use dfs_proto::{Attr, InodeId, Timestamp};
 
 use super::Unsaved;
-use crate::engine::private::Unsent;
+use crate::engine::delegated::Unsent;
 
 /// The versions and ctimes that the inodes can have if no other client has changed them.
 #[derive(Default)]

@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use dfs_proto::InodeId;
 use dfs_proto::msg::meta::Op;
 
-use crate::engine::private::Unsent;
+use crate::engine::delegated::Unsent;
 
 /// For each file whose data a step must follow, the index of the first such step. That is the step after the file's last
 /// close, if `is_deferred` says that the close has returned and covers all its data.

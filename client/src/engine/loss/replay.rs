@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_proto::attr::mode_bits::SET_ID_BITS;
-use dfs_proto::limits::SEQUENCE_MAX;
+use dfs_proto::limits::BATCH_STEPS_MAX;
 use dfs_proto::msg::meta::{Answer, Op, OpReply, Query, RenameMode, Step};
 use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, SessionId};
@@ -16,8 +16,8 @@ use super::Unsaved;
 use super::known::Known;
 use super::order::truncated_by;
 use crate::engine::client::Client;
+use crate::engine::delegated::Unsent;
 use crate::engine::open::Handle;
-use crate::engine::private::Unsent;
 use crate::error::{Error, Result, expect_reply, unexpected_answer};
 use crate::inode::dirty::Lane;
 use crate::mode::OpenMode;
@@ -140,7 +140,7 @@ impl Replay<'_> {
     async fn apply_unless(&mut self, stop: &mut Option<Error>, change: Change<'_>) -> Result<()> {
         match change {
             Change::Step(Unsent { step, .. })
-                if matches!(step.op, Op::Open { .. } | Op::Release { .. } | Op::Passed { .. }) =>
+                if matches!(step.op, Op::Open { .. } | Op::Release { .. } | Op::Elided { .. }) =>
             {
                 Ok(())
             }
@@ -188,7 +188,7 @@ impl Replay<'_> {
 
     /// The number of steps that the leader has certainly applied: the reply to the last batch may have been lost.
     async fn applied(&self, steps: &[Unsent]) -> Result<usize> {
-        for (index, Unsent { step, .. }) in steps.iter().enumerate().take(SEQUENCE_MAX).rev() {
+        for (index, Unsent { step, .. }) in steps.iter().enumerate().take(BATCH_STEPS_MAX).rev() {
             let (Op::MakeMasked { .. }, Some(inode)) = (&step.op, step.inode) else { continue };
             match self.attr(&step.caller, Query::GetAttr { inode }).await {
                 Ok(_) => return Ok(index + 1),
@@ -271,7 +271,7 @@ impl Replay<'_> {
             client.flush(file, client.deadline()).await
         };
         let stored = stored.await;
-        if let Err(error) = handle.tell(|failures, heard| failures.tell_close(heard)).and(stored) {
+        if let Err(error) = handle.report(|failures, heard| failures.report_close(heard)).and(stored) {
             client.discard(file);
             return Err(error);
         }
@@ -349,19 +349,20 @@ impl Replay<'_> {
 
     async fn create(&mut self, step: &Step) -> Result<()> {
         let mut op = step.op.clone();
-        let (Op::MakeMasked { parent, name, exclusive, open, private, .. }, Some(inode)) = (&mut op, step.inode) else {
+        let (Op::MakeMasked { parent, name, exclusive, open, delegated, .. }, Some(inode)) = (&mut op, step.inode)
+        else {
             return Ok(());
         };
         if self.was_interrupted()
             && let Some(found) = self.find(&step.caller, &mut { *parent }, name).await?
             && found.inode == inode
         {
-            self.note_created(inode, &found);
+            self.record_created(inode, &found);
             return Ok(());
         }
         self.is_untouched(&step.caller, *parent).await?;
         let for_writing = self.files.contains_key(&inode).then_some((false, true));
-        (*parent, *exclusive, *open, *private) = (self.number(*parent), true, for_writing, false);
+        (*parent, *exclusive, *open, *delegated) = (self.number(*parent), true, for_writing, false);
         let numbered = Qualifier::Numbered { from: self.expired, inode };
         let (attr, grant) = match self.client.mutate_qualified(&step.caller, op, Some(numbered)).await {
             Ok(OpReply::Made { attr, grant, .. }) => (attr, grant),
@@ -369,13 +370,13 @@ impl Replay<'_> {
             Err(error) if error.kind == ErrorKind::Exists => return Err(conflict()),
             Err(error) => return Err(error),
         };
-        self.note_created(inode, &attr);
+        self.record_created(inode, &attr);
         self.created
             .extend(grant.map(|grant| (inode, self.client.opened(&step.caller, &attr, &grant, OpenMode::WRITE))));
         Ok(())
     }
 
-    fn note_created(&mut self, inode: InodeId, attr: &Attr) {
+    fn record_created(&mut self, inode: InodeId, attr: &Attr) {
         self.numbers.insert(inode, attr.inode);
         self.untouched.insert(inode, true);
         if attr.kind != FileKind::File || attr.size_bytes == 0 {

@@ -70,10 +70,10 @@ impl Client {
             let failures = Failures::repeated(cause.clone(), lost);
             let (sync_errors, outcomes) = (Vec::new(), Outcomes::default());
             self.restore_losses(SavedLosses { mount, failures, acknowledged, folder: None, sync_errors, outcomes });
-            self.private.fail_next_sync(cause.clone());
+            self.delegated.fail_next_sync(cause.clone());
         }
         for change in changes {
-            self.private.fail_next_sync(self.losses.record(&change, cause));
+            self.delegated.fail_next_sync(self.losses.record(&change, cause));
         }
         for fact in facts {
             // A file's handles may not report lost data: `close` returns before the kernel releases the handle.

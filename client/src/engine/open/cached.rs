@@ -40,7 +40,7 @@ pub(crate) struct CachedOpens(Mutex<State>);
 struct State {
     files: HashMap<InodeId, Cached>,
     scan: Scan,
-    /// `Watch::resets` when the state was last checked.
+    /// `MetadataCache::resets` when the state was last checked.
     resets: (u64, u64),
     swept: Option<Moment>,
 }
@@ -103,7 +103,7 @@ impl Client {
     pub(super) fn cache_open(&self, caller: &Caller, file: &OpenedFile) {
         let inode = file.attr.inode;
         // The removal of a snapshot invalidates none of its files.
-        if !self.options.remember || file.attr.nlink == 0 || inode.snapshot().is_some() {
+        if !self.options.cache_metadata || file.attr.nlink == 0 || inode.snapshot().is_some() {
             return;
         }
         self.expire_cached_opens();
@@ -113,9 +113,9 @@ impl Client {
             // They would replace newer locations at each open.
             self.learn_chunks(&front.extents, std::mem::take(&mut front.chunks));
         }
-        let is_delegated = self.private.holds(inode);
+        let is_delegated = self.delegated.holds(inode);
         let files = &mut self.cached_opens.0.lock().files;
-        let is_open = !is_delegated && self.watch.has_attr(inode);
+        let is_open = !is_delegated && self.cache.has_attr(inode);
         if (is_open || is_delegated) && (files.len() < capacity(FILES_MAX) || files.contains_key(&inode)) {
             files.insert(inode, Cached { file, caller: caller.clone(), since: Moment::now(), is_open });
         }
@@ -127,7 +127,7 @@ impl Client {
         let mut state = self.cached_opens.0.lock();
         dropped.extend(inodes.iter().filter(|inode| state.files.remove(inode).is_some_and(|cached| cached.is_open)));
         drop(state);
-        dropped.iter().for_each(|inode| self.holding.closed(*inode));
+        dropped.iter().for_each(|inode| self.open_files.closed(*inode));
         !dropped.is_empty()
     }
 
@@ -144,16 +144,16 @@ impl Client {
     pub(crate) async fn close_invalidated(self: &Arc<Self>, inodes: &[InodeId], is_waiting: bool) {
         let has_dropped = self.drop_opens(inodes);
         if is_waiting && !inodes.is_empty() {
-            let _ = tokio::time::timeout(REPORT_WAIT, self.tell_closed_now()).await;
+            let _ = tokio::time::timeout(REPORT_WAIT, self.report_closed_now()).await;
         } else if has_dropped {
-            self.holding.hurry();
+            self.open_files.hurry();
         }
     }
 
     /// Drops the opens that are old, and all of them if the metadata cache has been emptied.
     pub(crate) fn expire_cached_opens(&self) {
         let (mut state, now) = (self.cached_opens.0.lock(), Moment::now());
-        let resets = self.watch.resets();
+        let resets = self.cache.resets();
         let before = std::mem::replace(&mut state.resets, resets);
         if before == resets && state.swept.is_some_and(|swept| now.since(swept) < SWEEP_INTERVAL) {
             return;
@@ -168,14 +168,14 @@ impl Client {
             state.scan.restart();
         }
         drop(state);
-        old.into_iter().for_each(|inode| self.holding.closed(inode));
+        old.into_iter().for_each(|inode| self.open_files.closed(inode));
     }
 
     /// The leader has to open a file of this directory. If a program is reading many files, lists a page of the directory
     /// and returns true: other files are then worth opening with it.
     pub(super) async fn continue_scan(self: &Arc<Self>, caller: &Caller, directory: InodeId, inode: InodeId) -> bool {
         // The client would have to send its queued changes of the directory first.
-        if !self.options.remember || directory.snapshot().is_some() || self.private.keeps(directory) {
+        if !self.options.cache_metadata || directory.snapshot().is_some() || self.delegated.keeps(directory) {
             return false;
         }
         let page = {
@@ -188,7 +188,7 @@ impl Client {
         let Some(after) = page else { return true };
         let query = Query::ReadDir { inode: directory, after, limit: READDIR_PAGE_MAX, attrs: true };
         // The caller may be allowed to open the files but not to list them.
-        if let Ok(Answer::Page(page)) = self.watched(caller, query).await {
+        if let Ok(Answer::Page(page)) = self.query_and_cache(caller, query).await {
             let next = page.entries.last().filter(|_| !page.end).map(|entry| entry.cookie);
             let files = page.entries.iter().filter(|entry| entry.kind == FileKind::File).map(|entry| entry.inode);
             self.cached_opens.0.lock().scan.listed(directory, files.collect(), next);

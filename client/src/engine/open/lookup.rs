@@ -3,10 +3,10 @@
 
 use std::sync::Arc;
 
+use dfs_proto::msg::caching::PartialReply;
 use dfs_proto::msg::calls;
 use dfs_proto::msg::calls::PartialQuery;
 use dfs_proto::msg::meta::{Answer, MetaRequest, OpenedFile, Query};
-use dfs_proto::msg::watches::PartialReply;
 use dfs_proto::{Attr, Caller, FileKind};
 
 use crate::cluster::leader::{ATTEMPT, CallError};
@@ -42,29 +42,29 @@ impl Drop for Unanswered<'_> {
             if let Ok(Answer::Attr(attr)) = client.query(&caller, lookup).await
                 && !client.holds(attr.inode)
             {
-                client.holding.closed(attr.inode);
+                client.open_files.closed(attr.inode);
             }
         });
     }
 }
 
 impl Client {
-    /// Sends a `WatchedQuery`. The caller caches the answer, and then passes the open, if any, to `keep_lookup_open`.
-    pub(crate) async fn send_watched(
+    /// Sends a `CachingQuery`. The caller caches the answer, and then passes the open, if any, to `keep_lookup_open`.
+    pub(crate) async fn send_caching_query(
         self: &Arc<Self>,
         request: MetaRequest,
         deadline: Deadline,
     ) -> Result<(PartialReply, Option<LookupOpen>), CallError> {
-        if let MetaRequest::WatchedQuery { session, caller, query, life } = &request
+        if let MetaRequest::CachingQuery { session, caller, query, cache_stream } = &request
             && let Query::Lookup { parent, name } = query
             && parent.snapshot().is_none()
-            && let Some(reports) = self.holding.finished_reports()
+            && let Some(reports) = self.open_files.finished_reports()
             && self.cached_opens.opens_with_lookup()
         {
             let tokens = self.tokens.before_open(self.group.leader());
             let both = calls::LookupAndOpen {
                 session: *session,
-                life: *life,
+                cache_stream: *cache_stream,
                 caller: caller.clone(),
                 parent: *parent,
                 name: name.clone(),
@@ -88,14 +88,14 @@ impl Client {
         }
         // Its end reports the close, unless the file is held by then.
         let Some(_opening) = self.try_opening(found.inode) else {
-            self.holding.closed(found.inode);
+            self.open_files.closed(found.inode);
             return;
         };
         if let Some(file) = open.file
-            && self.holding.finished_reports() == Some(open.reports)
+            && self.open_files.finished_reports() == Some(open.reports)
             && self.tokens.covers(open.tokens, self.group.leader())
-            && self.watch.may_learn(asked, found.inode)
-            && !self.private.keeps(found.inode)
+            && self.cache.may_learn(asked, found.inode)
+            && !self.delegated.keeps(found.inode)
         {
             self.cache_open(caller, &file);
         }

@@ -272,7 +272,7 @@ impl Client {
         if self.files.get(inode).is_some_and(|file| !file.inner.lock().writes.is_empty()) {
             return None;
         }
-        let attr = self.watch.unchanged(&attr, now)?;
+        let attr = self.cache.unchanged(&attr, now)?;
         let handle = self.opened(caller, &attr, &grant, mode);
         self.learn_front(&handle.file, front);
         self.open_more(caller, inode);
@@ -288,7 +288,7 @@ impl Client {
     ) -> Option<Grant> {
         let prefetched = self.ahead.get(file.inode, caller, session, Moment::now());
         // The client knows the version of a delegated file, and `learn_front` ignores the extents of an older one.
-        let cached = self.private.holds(file.inode).then(|| self.cached_opens.get(file.inode, caller, session, true));
+        let cached = self.delegated.holds(file.inode).then(|| self.cached_opens.get(file.inode, caller, session, true));
         let OpenedFile { grant, front, .. } = prefetched.or(cached.flatten())?;
         file.inner.lock().prove(grant.clone());
         self.learn_front(file, front);
@@ -399,7 +399,7 @@ impl Client {
             tokio::time::sleep(KEPT).await;
             if let Some(client) = client.upgrade() {
                 let over = client.ahead.end(&inodes, Moment::now());
-                over.into_iter().for_each(|inode| client.holding.closed(inode));
+                over.into_iter().for_each(|inode| client.open_files.closed(inode));
             }
         });
     }
@@ -417,17 +417,17 @@ impl Client {
     /// Known files that are not open here, beginning with those that were created next after this one. Most programs
     /// traverse a directory or a tree in the order in which it was filled.
     fn next_files(&self, inode: InodeId, Next { directory, count, beyond }: Next) -> Vec<InodeId> {
-        let mut next = match self.private.holds(directory) {
-            true => self.private.files_in(directory, DIRECTORY_MAX),
-            false => self.watch.known_files(directory, DIRECTORY_MAX),
+        let mut next = match self.delegated.holds(directory) {
+            true => self.delegated.files_in(directory, DIRECTORY_MAX),
+            false => self.cache.known_files(directory, DIRECTORY_MAX),
         };
         next.retain(|other| *other > inode);
         next.sort_unstable();
         if beyond {
             // A tree that is copied or unpacked gets consecutive inode numbers, some of which belong to directories.
             let numbers = (inode.0 + 1..).take(2 * count).map(InodeId);
-            let is_file = |inode: InodeId| self.private.attr(inode).is_some_and(|attr| attr.kind == FileKind::File);
-            let files = numbers.filter(|other| self.watch.knows_file(*other) || is_file(*other));
+            let is_file = |inode: InodeId| self.delegated.attr(inode).is_some_and(|attr| attr.kind == FileKind::File);
+            let files = numbers.filter(|other| self.cache.knows_file(*other) || is_file(*other));
             let files: Vec<_> = files.filter(|other| next.binary_search(other).is_err()).collect();
             next.extend(files);
         }
@@ -435,10 +435,10 @@ impl Client {
     }
 
     fn is_unused(&self, inode: InodeId) -> bool {
-        let is_cached = self.cached_opens.has_reply(inode) && self.private.holds(inode);
+        let is_cached = self.cached_opens.has_reply(inode) && self.delegated.holds(inode);
         !is_cached
             && !self.holds(inode)
-            && !self.holding.is_opening(inode)
+            && !self.open_files.is_opening(inode)
             && self.files.get(inode).is_none_or(|file| file.inner.lock().writes.is_empty())
     }
 }

@@ -26,18 +26,18 @@ pub(crate) struct Readers {
 
 impl Client {
     /// Notes that the leader may wrongly presume a writer of these files.
-    pub(crate) fn note_presumed_writers(&self, inodes: &[InodeId]) {
-        if !inodes.is_empty() && !self.watch.takes_inquiries() {
-            self.holding.readers.unreported.lock().extend(inodes);
-            self.holding.schedule_report();
+    pub(crate) fn record_presumed_writers(&self, inodes: &[InodeId]) {
+        if !inodes.is_empty() && !self.cache.takes_inquiries() {
+            self.open_files.readers.unreported.lock().extend(inodes);
+            self.open_files.schedule_report();
         }
     }
 
     /// Starts a report if one of the noted files is open only for reading.
     pub(crate) fn report_noted_readers(self: &Arc<Self>) {
-        let noted = std::mem::take(&mut *self.holding.readers.unreported.lock());
+        let noted = std::mem::take(&mut *self.open_files.readers.unreported.lock());
         let (busy, mut readers): (Vec<_>, Vec<_>) = noted.into_iter().partition(|inode| self.is_changing(*inode));
-        self.note_presumed_writers(&busy);
+        self.record_presumed_writers(&busy);
         readers.retain(|inode| self.files.get(*inode).is_some_and(|file| file.inner.lock().is_only_read()));
         if let Some(session) = self.sessions.current().filter(|_| !readers.is_empty()) {
             self.report_readers_soon(session.id(), readers);
@@ -48,8 +48,8 @@ impl Client {
     pub(crate) fn report_readers_soon(self: &Arc<Self>, session: SessionId, noted: Vec<InodeId>) {
         let (client, stopped) = (self.clone(), self.stopped.clone());
         let report = async move {
-            let readers = &client.holding.readers;
-            let Ok(_alone) = readers.reporting.try_lock() else { return client.note_presumed_writers(&noted) };
+            let readers = &client.open_files.readers;
+            let Ok(_alone) = readers.reporting.try_lock() else { return client.record_presumed_writers(&noted) };
             if let Err(error) = client.report_readers(session).await {
                 debug!(%error, "failed to report the files that are open only for reading");
                 readers.unreported.lock().extend(noted);
@@ -81,15 +81,15 @@ impl Client {
 
     /// Whether the file is being opened, or has changes that the leader lacks.
     fn is_changing(&self, inode: InodeId) -> bool {
-        self.holding.is_opening(inode)
-            || self.private.keeps(inode)
+        self.open_files.is_opening(inode)
+            || self.delegated.keeps(inode)
             || self.files.get(inode).is_some_and(|file| !file.inner.lock().writes.is_empty())
     }
 
     /// An open counts as under way until it has its handle, so the order of these checks misses none.
     fn mark_if_only_read(&self, inode: InodeId) -> bool {
         if self.is_changing(inode) {
-            self.note_presumed_writers(&[inode]);
+            self.record_presumed_writers(&[inode]);
             return false;
         }
         let Some(file) = self.files.get(inode) else { return false };

@@ -26,18 +26,18 @@ use crate::error::Result;
 const COLLECT: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
-pub(crate) struct Holding {
+pub(crate) struct OpenFiles {
     inodes: Mutex<Inodes>,
     /// Notified when a file is closed.
     closed: Notify,
     /// A file was closed under a quota with little left, which its removal by another client may have to free.
     urgent: Notify,
     /// Notified when a report of closed inodes is answered, or a release has ended.
-    told: Notify,
+    reported: Notify,
     /// Notified when the last open of an inode that was in flight has ended.
     opens_ended: Notify,
     /// Allows one report at a time, so that an inode is not reported as closed after it has been reopened.
-    pub telling: tokio::sync::Mutex<()>,
+    pub reporting: tokio::sync::Mutex<()>,
     pub(super) readers: Readers,
     pub(super) removed_closes: RemovedCloses,
 }
@@ -59,7 +59,7 @@ struct Inodes {
     /// The inodes that have no handle left, and that the leader still counts as open.
     closed: BTreeSet<InodeId>,
     /// The inodes in the report in flight.
-    telling: BTreeSet<InodeId>,
+    reporting: BTreeSet<InodeId>,
     /// The reports of closed files and the announcements of open ones that have begun.
     reports: u64,
     /// An entry for each [`Releasing`].
@@ -76,61 +76,61 @@ pub(crate) struct Opening {
 
 impl Drop for Opening {
     fn drop(&mut self) {
-        let holding = &self.client.holding;
-        let mut inodes = holding.inodes.lock();
+        let open_files = &self.client.open_files;
+        let mut inodes = open_files.inodes.lock();
         if let Some(count) = inodes.opening.get_mut(&self.inode) {
             *count -= 1;
             if *count == 0 {
                 inodes.opening.remove(&self.inode);
-                holding.opens_ended.notify_waiters();
+                open_files.opens_ended.notify_waiters();
             }
         }
         drop(inodes);
         // The leader may have recorded the open even though no handle resulted.
         if !self.client.holds(self.inode) {
-            holding.closed(self.inode);
+            open_files.closed(self.inode);
         }
     }
 }
 
 /// While it lives, opens of a removed file wait. The leader would answer them, and then delete the file with its release.
 pub(crate) struct Releasing {
-    holding: Arc<Holding>,
+    open_files: Arc<OpenFiles>,
     pub inode: InodeId,
 }
 
 impl Drop for Releasing {
     fn drop(&mut self) {
-        let releasing = &mut self.holding.inodes.lock().releasing;
+        let releasing = &mut self.open_files.inodes.lock().releasing;
         if let Some(at) = releasing.iter().position(|inode| *inode == self.inode) {
             releasing.swap_remove(at);
         }
-        self.holding.told.notify_waiters();
+        self.open_files.reported.notify_waiters();
     }
 }
 
-impl Holding {
+impl OpenFiles {
     /// Whether an open is in flight.
     pub fn is_opening(&self, inode: InodeId) -> bool {
         self.inodes.lock().opening.contains_key(&inode)
     }
 
     /// Whether the inode is closed and the leader may not know that yet.
-    pub fn is_untold(&self, inode: InodeId) -> bool {
+    pub fn is_unreported(&self, inode: InodeId) -> bool {
         let inodes = self.inodes.lock();
-        inodes.closed.contains(&inode) || inodes.telling.contains(&inode)
+        inodes.closed.contains(&inode) || inodes.reporting.contains(&inode)
     }
 
     /// The inodes that the leader may regard as open although they have no handle.
     pub fn unsettled(&self) -> Vec<InodeId> {
         let inodes = self.inodes.lock();
-        inodes.closed.iter().chain(&inodes.telling).chain(inodes.opening.keys()).copied().collect()
+        inodes.closed.iter().chain(&inodes.reporting).chain(inodes.opening.keys()).copied().collect()
     }
 
     /// A number that changes with each report or announcement. `None` while a report of closed files is in flight.
     pub(super) fn finished_reports(&self) -> Option<u64> {
         let inodes = self.inodes.lock();
-        inodes.telling.is_empty().then_some(inodes.reports)
+        inodes.reporting.is_empty().then_some(inodes.reports)
     }
 
     /// Starts the collection period of the next report.
@@ -168,18 +168,18 @@ impl Client {
     /// close is in flight.
     pub(crate) async fn opening(self: &Arc<Self>, inode: InodeId) -> Opening {
         loop {
-            let told = self.holding.told.notified();
+            let reported = self.open_files.reported.notified();
             if let Some(opening) = self.try_opening(inode) {
                 return opening;
             }
-            told.await;
+            reported.await;
         }
     }
 
     /// As `opening`, if there is nothing to wait for.
     pub(crate) fn try_opening(self: &Arc<Self>, inode: InodeId) -> Option<Opening> {
-        let mut inodes = self.holding.inodes.lock();
-        if inodes.telling.contains(&inode) || inodes.releasing.contains(&inode) {
+        let mut inodes = self.open_files.inodes.lock();
+        if inodes.reporting.contains(&inode) || inodes.releasing.contains(&inode) {
             return None;
         }
         *inodes.opening.entry(inode).or_default() += 1;
@@ -189,15 +189,15 @@ impl Client {
     /// Waits for the opens of a removed file that are under way, each of which has a deadline. `None` if the file is open.
     pub(crate) async fn releasing(&self, inode: InodeId) -> Option<Releasing> {
         loop {
-            let ended = self.holding.opens_ended.notified();
+            let ended = self.open_files.opens_ended.notified();
             {
-                let mut inodes = self.holding.inodes.lock();
+                let mut inodes = self.open_files.inodes.lock();
                 if self.files.is_open(inode) {
                     return None;
                 }
                 if !inodes.opening.contains_key(&inode) {
                     inodes.releasing.push(inode);
-                    return Some(Releasing { holding: self.holding.clone(), inode });
+                    return Some(Releasing { open_files: self.open_files.clone(), inode });
                 }
             }
             ended.await;
@@ -211,43 +211,43 @@ impl Client {
 
     /// Whether the leader may count the inode as open in this session.
     pub(crate) fn is_open_at_leader(&self, inode: InodeId) -> bool {
-        self.holding.is_opening(inode) || self.holds(inode) || self.holding.is_untold(inode)
+        self.open_files.is_opening(inode) || self.holds(inode) || self.open_files.is_unreported(inode)
     }
 
     /// Starts the task that reports closed files. Must be called within a tokio runtime.
-    pub(crate) fn start_telling(self: &Arc<Self>) {
+    pub(crate) fn start_reporting(self: &Arc<Self>) {
         let (client, stopped) = (Arc::downgrade(self), self.stopped.clone());
-        tokio::spawn(async move { stopped.run_until_cancelled(tell(client)).await });
+        tokio::spawn(async move { stopped.run_until_cancelled(report(client)).await });
     }
 
     /// Tells the leader which files are closed. It runs as a task, because opens wait until it has ended.
-    pub(crate) async fn tell_closed_now(self: &Arc<Self>) {
+    pub(crate) async fn report_closed_now(self: &Arc<Self>) {
         let client = self.clone();
-        let _ = tokio::spawn(async move { client.tell_closed().await }).await;
+        let _ = tokio::spawn(async move { client.report_closed().await }).await;
     }
 
-    fn tell_closed(self: &Arc<Self>) -> Boxed<'_, ()> {
+    fn report_closed(self: &Arc<Self>) -> Boxed<'_, ()> {
         Box::pin(async move {
             let Some(session) = self.sessions.current() else { return };
-            let _alone = self.holding.telling.lock().await;
+            let _alone = self.open_files.reporting.lock().await;
             loop {
                 let page = self.take_closed();
                 if page.is_empty() {
                     return;
                 }
                 let request = MetaRequest::Closed { session: session.id(), inodes: page.clone() };
-                let told = self.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await;
+                let reported = self.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await;
                 for file in page.iter().filter_map(|inode| self.files.get(*inode)) {
                     file.inner.lock().reported_no_writer = Some(Instant::now());
                 }
                 // The leader has left these in the cache while other mounts could write them.
-                self.tokens.closed(&page).into_iter().for_each(|inode| self.watch.forget(inode));
-                self.holding.inodes.lock().telling.clear();
-                self.holding.told.notify_waiters();
-                if let Err(failed) = told {
+                self.tokens.closed(&page).into_iter().for_each(|inode| self.cache.forget(inode));
+                self.open_files.inodes.lock().reporting.clear();
+                self.open_files.reported.notify_waiters();
+                if let Err(failed) = reported {
                     // The next report includes these again, and a new leader asks for all open files anyway.
                     debug!(error = %failed.error, "failed to report closed files to the leader");
-                    self.holding.inodes.lock().closed.extend(page);
+                    self.open_files.inodes.lock().closed.extend(page);
                     return;
                 }
                 // An open by name can cross the report, because the client learns its inode only from the reply.
@@ -257,7 +257,7 @@ impl Client {
                     if let Err(failed) = self.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await {
                         debug!(error = %failed.error, "failed to report reopened files to the leader");
                     }
-                    self.note_presumed_writers(&again);
+                    self.record_presumed_writers(&again);
                 }
             }
         })
@@ -266,7 +266,7 @@ impl Client {
     /// Takes a page of closed inodes, whose opens wait from now on. It leaves out reopened files. It also leaves out
     /// files with unsent changes, because the report makes the leader delete an unlinked file.
     fn take_closed(&self) -> Vec<InodeId> {
-        let mut inodes = self.holding.inodes.lock();
+        let mut inodes = self.open_files.inodes.lock();
         let (mut page, mut later, mut reopened) = (Vec::new(), Vec::new(), Vec::new());
         while page.len() < OPENS_PAGE_MAX
             && let Some(inode) = inodes.closed.pop_first()
@@ -276,38 +276,38 @@ impl Client {
                 continue;
             }
             // The report ends the file's tokens, which its buffered writes still need.
-            let is_needed = self.private.keeps(inode) || self.writes.dirty_file(inode).is_some();
+            let is_needed = self.delegated.keeps(inode) || self.writes.dirty_file(inode).is_some();
             if is_needed { later.push(inode) } else { page.push(inode) }
         }
         inodes.has_written &= !later.is_empty();
         if !later.is_empty() {
             inodes.closed.extend(later);
-            self.holding.closed.notify_one();
+            self.open_files.closed.notify_one();
         }
-        inodes.telling = page.iter().copied().collect();
+        inodes.reporting = page.iter().copied().collect();
         inodes.reports += u64::from(!page.is_empty());
         drop(inodes);
         reopened.retain(|inode| self.files.get(*inode).is_none_or(|file| file.inner.lock().is_writable()));
-        self.note_presumed_writers(&reopened);
+        self.record_presumed_writers(&reopened);
         page
     }
 
     /// Reports all open files to a new leader.
     pub(crate) fn announce<'a>(self: &'a Arc<Self>, session: &'a Session) -> Boxed<'a, Result<()>> {
         Box::pin(async move {
-            let _alone = self.holding.telling.lock().await;
-            self.holding.inodes.lock().reports += 1;
+            let _alone = self.open_files.reporting.lock().await;
+            self.open_files.inodes.lock().reports += 1;
             // Read these before the handles, into which another task may be turning them.
             let mut open = [self.ahead.inodes(), self.cached_opens.inodes()].concat();
             open.extend(self.files.open_inodes());
             {
-                let inodes = self.holding.inodes.lock();
+                let inodes = self.open_files.inodes.lock();
                 open.extend(inodes.opening.keys());
                 // The leader would otherwise delete an unlinked file before its queued changes arrive, and then refuse
                 // those and all later ones.
-                open.extend(inodes.closed.iter().filter(|inode| self.private.keeps(**inode)));
+                open.extend(inodes.closed.iter().filter(|inode| self.delegated.keeps(**inode)));
             }
-            open.extend(self.private.replaced());
+            open.extend(self.delegated.replaced());
             open.sort_unstable();
             open.dedup();
             let mut pages = open.chunks(OPENS_PAGE_MAX).peekable();
@@ -317,7 +317,7 @@ impl Client {
                 let request = MetaRequest::Announce { session: session.id(), inodes, last };
                 self.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await?;
                 if last {
-                    self.note_presumed_writers(&open);
+                    self.record_presumed_writers(&open);
                     return Ok(());
                 }
             }
@@ -325,13 +325,13 @@ impl Client {
     }
 }
 
-async fn tell(client: Weak<Client>) {
+async fn report(client: Weak<Client>) {
     loop {
-        let Some(holding) = client.upgrade().map(|client| client.holding.clone()) else { return };
-        holding.closed.notified().await;
-        let _ = tokio::time::timeout(COLLECT, holding.urgent.notified()).await;
+        let Some(open_files) = client.upgrade().map(|client| client.open_files.clone()) else { return };
+        open_files.closed.notified().await;
+        let _ = tokio::time::timeout(COLLECT, open_files.urgent.notified()).await;
         let Some(client) = client.upgrade() else { return };
-        client.tell_closed().await;
+        client.report_closed().await;
         client.report_noted_readers();
     }
 }

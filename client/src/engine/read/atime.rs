@@ -43,10 +43,10 @@ impl Client {
 
     /// Reports the recorded reads, unless a report is in flight. It does not retry, because the next read updates the
     /// atime soon enough.
-    pub async fn tell_reads(self: &Arc<Self>) {
+    pub async fn report_access_times(self: &Arc<Self>) {
         let noted: HashMap<InodeId, Arc<FileState>> = {
             let mut noted = self.reads.noted.lock();
-            if noted.is_empty() || self.reads.telling.swap(true, Ordering::Relaxed) {
+            if noted.is_empty() || self.reads.reporting.swap(true, Ordering::Relaxed) {
                 return;
             }
             std::mem::take(&mut *noted)
@@ -66,7 +66,7 @@ impl Client {
                     }
                     // The namenode does not know of the open yet, so report the read once it does.
                     (Some(note), None) if now().secs - note.at.secs < UNPROVEN_SECS => {
-                        self.private.prove(file.inode, &self.files);
+                        self.delegated.prove(file.inode, &self.files);
                         self.reads.noted.lock().insert(file.inode, file.clone());
                     }
                     _ => {}
@@ -75,10 +75,10 @@ impl Client {
             if reads.is_empty() {
                 continue;
             }
-            if let Err(error) = self.mutate(&Caller::ROOT, Op::NoteReads { reads }).await {
+            if let Err(error) = self.mutate(&Caller::ROOT, Op::RecordReads { reads }).await {
                 debug!(%error, "failed to update access times");
             }
         }
-        self.reads.telling.store(false, Ordering::Relaxed);
+        self.reads.reporting.store(false, Ordering::Relaxed);
     }
 }

@@ -117,7 +117,7 @@ impl Client {
         let Answer::Map(map) = self.ask_about(file, ask).await? else { return Err(unexpected_answer("Locate")) };
         let mut inner = file.inner.lock();
         let differs = map.version != inner.attr.version;
-        inner.note_superseded(differs);
+        inner.record_superseded(differs);
         inner.require_not_superseded()
     }
 
@@ -131,7 +131,7 @@ impl Client {
     pub(super) fn learn(&self, file: &FileState, start: u64, end: u64, map: FileMap) {
         let mut inner = file.inner.lock();
         let differs = map.version != inner.attr.version;
-        if inner.note_superseded(differs) {
+        if inner.record_superseded(differs) {
             return;
         }
         // The answer predates this client's own commit, so the caller must ask again.

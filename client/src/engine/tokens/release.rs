@@ -45,7 +45,7 @@ impl Steps for Release {
     async fn drop_kernel_cache(&self, client: &Arc<Client>) {
         if let Some(kernel) = client.tokens.kernel.get().filter(|_| self.wanted.mode == TokenMode::Write) {
             let lost = (self.wanted == EVERYTHING).then(|| client.tokens.stale.take_lost(self.inode));
-            client.watch.lent.take_back(&[self.inode]).await;
+            client.cache.kernel_leases.invalidate(&[self.inode]).await;
             kernel.drop_pages(self.inode, self.wanted.start..self.wanted.end).await;
             drop(lost);
         }

@@ -22,7 +22,7 @@ const _: () = assert!(ANNOUNCEMENT_RULES > PREVIOUS_RULES);
 
 /// Returns when the other mounts that have the file open know its size. They recall a token for that, so the caller pins none.
 pub(crate) async fn announce(client: &Client, inode: InodeId) -> Result<()> {
-    let is_alone = client.rights.with(|table| table.is_alone(inode, Instant::now())) || client.private.holds(inode);
+    let is_alone = client.rights.with(|table| table.is_alone(inode, Instant::now())) || client.delegated.holds(inode);
     let Some(session) = client.sessions.current().filter(|_| !is_alone) else { return Ok(()) };
     let request = MetaRequest::AnnounceSize { session: session.id(), inode };
     match Box::pin(client.group.call(&request, ATTEMPT, Deadline::after(SIZES_WAIT))).await {

@@ -39,7 +39,7 @@ pub(crate) fn start(client: &Arc<Client>, kernel: Arc<dyn KernelFiles>) {
     tokio::spawn(async move { stopped.run_until_cancelled(keep_connected(weak)).await });
 }
 
-/// Claims the tokens of open files. The caller holds `Holding::telling`, so no report of a close crosses the claim.
+/// Claims the tokens of open files. The caller holds `OpenFiles::reporting`, so no report of a close crosses the claim.
 pub(crate) async fn claim(client: &Client, session: SessionId, inodes: &[InodeId], deadline: Deadline) -> Result<()> {
     if !client.tokens.is_used() {
         return Ok(());
@@ -154,14 +154,14 @@ async fn open(client: &Client, session: SessionId) -> std::result::Result<(usize
 
 /// The leader records the opens that it answers from now on. This covers the earlier ones.
 async fn claim_all(client: &Client, session: SessionId) -> Result<()> {
-    let _alone = client.holding.telling.lock().await;
+    let _alone = client.open_files.reporting.lock().await;
     // In the order in which a file passes through them. A closed file keeps its tokens until the leader is told.
     let mut inodes = [
-        client.holding.unsettled(),
+        client.open_files.unsettled(),
         client.ahead.inodes(),
         client.cached_opens.inodes(),
         client.files.open_inodes(),
-        client.holding.unsettled(),
+        client.open_files.unsettled(),
     ]
     .concat();
     inodes.sort_unstable();

@@ -9,7 +9,7 @@ use dfs_proto::msg::meta::{FileCommit, Op};
 
 use crate::chunk::writer::ChunkWriter;
 use crate::engine::client::Client;
-use crate::engine::private::Busy;
+use crate::engine::delegated::Busy;
 use crate::engine::write::commit::Append;
 use crate::engine::write::hashes::hash_entries;
 use crate::inode::content_hash::CommitHash;

@@ -27,7 +27,7 @@ use crate::chunk::writer::{ChunkWriter, Stored};
 use crate::cluster::session::{Session, session_lost};
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
-use crate::engine::private::Busy;
+use crate::engine::delegated::Busy;
 use crate::engine::write::batch::{Batch, Entry, chunk_lens};
 use crate::engine::write::upload::ON_BEHALF_OF_GRANTS;
 use crate::error::{Error, Result, unexpected_answer};
@@ -206,7 +206,7 @@ impl Client {
             }
             // The client retries once the namenode has the file's queued changes.
             let may = batch.room() > 0 && !append.file.inner.lock().commit_rests();
-            match may.then(|| self.private.committing(append.file.inode)).flatten() {
+            match may.then(|| self.delegated.committing(append.file.inode)).flatten() {
                 Some(busy) => self.add_append(session, batch, append, busy),
                 None => left.push_back(append),
             }
@@ -265,7 +265,7 @@ impl Client {
             return;
         }
         // The client retries once the namenode has the file's queued changes.
-        let Some(busy) = self.private.committing(file.inode) else { return };
+        let Some(busy) = self.delegated.committing(file.inode) else { return };
         let mut inner = file.inner.lock();
         if !wanted(&mut inner) {
             return;
@@ -314,7 +314,7 @@ impl Client {
         // A chunk without a writer was abandoned with its session: see below.
         let durable = |chunk| self.writes.writer(chunk).map_or(u32::MAX, |writer| writer.commit_limit());
         let limits = Limits { extents_max: batch.room(), size_bytes: inner.attr.size_bytes, durable };
-        let extents = if inner.promise_trails() { Vec::new() } else { inner.writes.take_commit(limits) };
+        let extents = if inner.journal_lags() { Vec::new() } else { inner.writes.take_commit(limits) };
         let mtime = inner.writes.mtime();
         let pieces = if extents.is_empty() { None } else { inner.writes.commit_bytes() };
         let hash = pieces.map(|pieces| inner.hashing.begin(&inner.attr, pieces));
@@ -372,7 +372,7 @@ impl Client {
                         attr
                     };
                     let outcome = match vanished(&attr) {
-                        None => Ok(self.private.observe(attr, learn)),
+                        None => Ok(self.delegated.observe(attr, learn)),
                         Some(error) => Err(error),
                     };
                     let _ = append.reply.send(outcome);
@@ -390,7 +390,7 @@ impl Client {
             self.reads.replicas_are(chunk, &writer.chunk_commit(false, true).replicas);
         }
         // The number of blocks in use may be different now.
-        self.watch.lent.take_back_soon(inodes);
+        self.cache.kernel_leases.invalidate_soon(inodes);
     }
 
     fn file_committed(self: &Arc<Self>, file: &Arc<FileState>, attr: Attr) {
@@ -407,7 +407,7 @@ impl Client {
             (freed, inner.wants_commit())
         };
         let (freed, again) = match &gone {
-            None => self.private.observe(attr, |attr| settle(Some(attr))),
+            None => self.delegated.observe(attr, |attr| settle(Some(attr))),
             Some(_) => settle(None),
         };
         self.free(freed);
@@ -485,7 +485,7 @@ impl Client {
     pub(super) fn refused(self: &Arc<Self>, batch: Batch, error: &Error) {
         let stale = error.kind == ErrorKind::StaleEpoch;
         let retired = error.kind == ErrorKind::CapabilityExpired;
-        if error.kind == ErrorKind::Private {
+        if error.kind == ErrorKind::Delegated {
             return self.commit_again(batch);
         }
         let files = batch.entries.len();

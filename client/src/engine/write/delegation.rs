@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dfs_meta::machine::private::Touched;
+use dfs_meta::machine::delegated::Touched;
 use dfs_proto::attr::mode_bits::SET_ID_BITS;
 use dfs_proto::msg::meta::{Op, OpReply};
 use dfs_proto::{Caller, ChunkId, InodeId, Timestamp, XattrKinds};
@@ -50,7 +50,7 @@ impl ClosedFiles {
 impl Client {
     /// Appends across all clients, and returns before the commit if the file or its directory is delegated.
     pub async fn append_buffered(self: &Arc<Self>, file: &Arc<FileState>, bytes: Bytes) -> Result<()> {
-        if self.private.is_wanted() && (1..=UPLOAD_MAX).contains(&(bytes.len() as u64)) {
+        if self.delegated.is_wanted() && (1..=UPLOAD_MAX).contains(&(bytes.len() as u64)) {
             // Mounts take turns, and each turn is worth a delegation.
             if !self.rights.with(|table| table.is_shared(file.inode)) {
                 let mut inner = file.inner.lock();
@@ -58,7 +58,7 @@ impl Client {
                 inner.delegation.require_alone(foreign_changes);
             }
             let append = |inner: &mut Inner, time| inner.append_delegated(bytes.clone(), time);
-            let needs_own = self.rights.has(Kind::Size, file.inode) || !self.private.holds(file.inode);
+            let needs_own = self.rights.has(Kind::Size, file.inode) || !self.delegated.holds(file.inode);
             if needs_own && self.buffer_delegated(file, bytes.len(), append).await?
                 || self.append_held(file, &bytes).await?
             {
@@ -70,7 +70,7 @@ impl Client {
 
     /// Buffers an append to a file in a delegated directory. `false` if the leader has to place it.
     async fn append_held(self: &Arc<Self>, file: &Arc<FileState>, bytes: &Bytes) -> Result<bool> {
-        if !self.private.holds(file.inode) {
+        if !self.delegated.holds(file.inode) {
             return Ok(false);
         }
         let deadline = self.deadline();
@@ -81,11 +81,11 @@ impl Client {
             return Ok(false);
         }
         self.buffer(file, bytes.len(), deadline, |is_reserved| {
-            self.private.with_held(file.inode, |attr| {
+            self.delegated.with_held(file.inode, |attr| {
                 let mut inner = file.inner.lock();
                 inner.observe(&attr);
                 let time = inner.write_time();
-                inner.append_held(bytes.clone(), time).inspect(|_| self.note_buffered(file, &mut inner, is_reserved))
+                inner.append_held(bytes.clone(), time).inspect(|_| self.record_buffered(file, &mut inner, is_reserved))
             })?
         })
         .await
@@ -100,7 +100,7 @@ impl Client {
         how: Fallocate,
     ) -> Result<bool> {
         require_size(offset, len)?;
-        if !self.private.is_wanted() || how.keep_size || len == 0 {
+        if !self.delegated.is_wanted() || how.keep_size || len == 0 {
             return Ok(false);
         }
         let end = offset + len;
@@ -147,7 +147,7 @@ impl Client {
             // Under the file's lock: a return or the end of the session either comes first, or finds these bytes.
             let freed = may_buffer(self, &inner).then(|| write(&mut inner, time))??;
             self.rights.with(|table| table.used(Kind::Size, file.inode, Instant::now()));
-            self.note_buffered(file, &mut inner, is_reserved);
+            self.record_buffered(file, &mut inner, is_reserved);
             Some(freed)
         })
         .await
@@ -170,8 +170,8 @@ impl Client {
         Ok(freed.is_some())
     }
 
-    fn note_buffered(&self, file: &Arc<FileState>, inner: &mut Inner, is_reserved: bool) {
-        inner.note_write(is_reserved);
+    fn record_buffered(&self, file: &Arc<FileState>, inner: &mut Inner, is_reserved: bool) {
+        inner.record_write(is_reserved);
         self.list_dirty(file, inner);
     }
 
@@ -188,7 +188,7 @@ impl Client {
             if is_unsettled || may_buffer(self, &file.inner.lock()) {
                 return Ok(());
             }
-            self.told_of(file.inode).await?;
+            self.wait_until_reported(file.inode).await?;
             let op = Op::BeginJournal { inode: file.inode, grant: self.grant(file, true).await?, chunk: ChunkId::NONE };
             let Some(asking) = Asking::begin(self, session.id(), Kind::Size, file.inode) else { return Ok(()) };
             match self.mutate_in(&session, &ON_BEHALF_OF_GRANTS, op, deadline).await {
@@ -270,8 +270,8 @@ impl Steps for SizeReturn {
             buffered.inspect(|mark| inner.commit_up_to(*mark))
         };
         client.kick_uploader(&file);
-        if let Some(Journal { writer, notes, .. }) = keeping.journal.take() {
-            keeping.heat.ended(notes);
+        if let Some(Journal { writer, records, .. }) = keeping.journal.take() {
+            keeping.heat.ended(records);
             writer.close().await;
         }
         drop(keeping);
@@ -283,12 +283,12 @@ impl Steps for SizeReturn {
         let Some(file) = &self.file else { return Ok(()) };
         loop {
             let progress = file.progress.notified();
-            let owes_promises = {
+            let owes_journaled_writes = {
                 let mut inner = file.inner.lock();
-                inner.journal_ends = inner.writes.owes_promises();
+                inner.journal_ends = inner.writes.owes_journaled_writes();
                 inner.journal_ends
             };
-            if !owes_promises {
+            if !owes_journaled_writes {
                 client.fail_if_upload_failed(file);
                 if self.buffered.is_none_or(|mark| file.inner.lock().writes.is_done(mark)) {
                     return Ok(());
@@ -303,7 +303,9 @@ impl Steps for SizeReturn {
     }
 
     async fn send(&self, client: &Arc<Client>, session: &Arc<Session>) -> Result<()> {
-        client.mutate_in(session, &Caller::ROOT, Op::Share { inodes: vec![self.inode] }, client.deadline()).await?;
+        client
+            .mutate_in(session, &Caller::ROOT, Op::Undelegate { inodes: vec![self.inode] }, client.deadline())
+            .await?;
         Ok(())
     }
 

@@ -14,7 +14,7 @@ use crate::chunk::writer::{Owner, Piece, Stored};
 use crate::clock::now;
 use crate::deadline::{Deadline, timed_out};
 use crate::engine::client::Client;
-use crate::engine::private::syncs;
+use crate::engine::delegated::syncs;
 use crate::engine::tokens;
 use crate::engine::write::commit::Append;
 use crate::error::{Error, Result, unexpected_answer};
@@ -58,7 +58,7 @@ impl Client {
                 let time = inner.write_time();
                 inner.delegation.written(offset, offset + len as u64);
                 let replaced = inner.writes.write(offset, part, time);
-                inner.note_write(is_reserved);
+                inner.record_write(is_reserved);
                 self.list_dirty(file, &mut inner);
                 replaced
             };
@@ -98,7 +98,7 @@ impl Client {
     pub fn sync_data<'a>(self: &'a Arc<Self>, file: &'a Arc<FileState>) -> Boxed<'a, Result<()>> {
         Box::pin(async move {
             let mark = file.inner.lock().writes.mark();
-            if !self.sync_by_note(file).await? {
+            if !self.sync_by_record(file).await? {
                 let little = (1..STREAM_MIN).contains(&file.inner.lock().writes.bytes());
                 self.store_with_name(file).await?;
                 if little {
@@ -122,7 +122,7 @@ impl Client {
         let _syncing = Syncing::start(file);
         self.commit_with_name(file).await?;
         // The commit of a new file waits until the namenode knows its name.
-        self.private.tell_soon();
+        self.delegated.report_soon();
         self.flush(file, self.deadline()).await
     }
 

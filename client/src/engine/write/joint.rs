@@ -10,7 +10,7 @@ use tokio::sync::OwnedMutexGuard;
 
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
-use crate::engine::private::Busy;
+use crate::engine::delegated::Busy;
 use crate::engine::write::batch::{Batch, chunk_lens};
 use crate::error::{Error, Result};
 use crate::inode::dirty::Mark;

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use dfs_proto::msg::meta::{Op, OpReply};
 use dfs_proto::msg::qualifier::Qualifier;
-use dfs_proto::{InodeId, Note};
+use dfs_proto::{InodeId, JournalRecord};
 use tokio::time::Instant;
 use tracing::debug;
 
@@ -18,11 +18,11 @@ use crate::chunk::writer::{ChunkWriter, Shape};
 use crate::clock::now;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
-use crate::engine::private::syncs;
+use crate::engine::delegated::syncs;
 use crate::engine::rights::{self, Asking};
 use crate::engine::write::upload::ON_BEHALF_OF_GRANTS;
 use crate::error::{Result, unexpected_answer};
-use crate::inode::dirty::{Noting, UploadId};
+use crate::inode::dirty::{JournalSync, UploadId};
 use crate::inode::state::{FileState, Journal, Keeping};
 use crate::rights::delegations::Kind;
 
@@ -50,7 +50,7 @@ pub(super) fn end_closed(client: &Arc<Client>) {
 
 impl Client {
     /// `sync` of a file with a journal. `false` if it has none, or has to commit.
-    pub(super) async fn sync_by_note(self: &Arc<Self>, file: &Arc<FileState>) -> Result<bool> {
+    pub(super) async fn sync_by_record(self: &Arc<Self>, file: &Arc<FileState>) -> Result<bool> {
         if !is_journaled(self, file.inode) {
             return Ok(false);
         }
@@ -65,68 +65,68 @@ impl Client {
             return Ok(false);
         };
         let writer = journal.writer.clone();
-        let (noting, version, mtime) = {
+        let (recording, version, mtime) = {
             let mut inner = file.inner.lock();
             // If new records kept coming, a commit would wait for ever for the lagging replicas.
             if inner.wants_commit() {
                 return Ok(false);
             }
-            (inner.writes.begin_note(writer.chunk()), inner.stored_version, inner.writes.mtime())
+            (inner.writes.begin_record(writer.chunk()), inner.stored_version, inner.writes.mtime())
         };
-        match noting {
-            Noting::Commit => Ok(false),
-            Noting::Nothing => Ok(true),
-            Noting::Note { id, ranges, bytes } => {
-                let note = Note { version, mtime: mtime.unwrap_or_else(now), ranges };
-                let put = self.put_note(file, &writer, id, &note, bytes);
-                let promised = deadline.bound("waiting for datanodes to sync the journal", put).await?;
-                journal.notes += u32::from(promised);
+        match recording {
+            JournalSync::Commit => Ok(false),
+            JournalSync::Nothing => Ok(true),
+            JournalSync::Record { id, ranges, bytes } => {
+                let record = JournalRecord { version, mtime: mtime.unwrap_or_else(now), ranges };
+                let put = self.put_record(file, &writer, id, &record, bytes);
+                let acknowledged = deadline.bound("waiting for datanodes to sync the journal", put).await?;
+                journal.records += u32::from(acknowledged);
                 // The leader may have revoked a leased journal before its replicas existed, and so without closing them. One
                 // commit of the chunk rules that out.
-                Ok(promised && (self.private.is_wanted() || writer.has_committed()))
+                Ok(acknowledged && (self.delegated.is_wanted() || writer.has_committed()))
             }
         }
     }
 
     /// Writes a record and its data. Returns whether both are synced in the journal, so that the next commit includes
     /// them.
-    async fn put_note(
+    async fn put_record(
         self: &Arc<Self>,
         file: &Arc<FileState>,
         writer: &Arc<ChunkWriter>,
         id: UploadId,
-        note: &Note,
+        record: &JournalRecord,
         mut bytes: Vec<Bytes>,
     ) -> bool {
         // Whatever the outcome, and even if the caller stops waiting, data that is not journaled is uploaded like other
         // data.
         let _settled = Settled { client: self, file, id };
-        let Ok(head) = note.encode() else { return false };
+        let Ok(head) = record.encode() else { return false };
         let (head_len, len) = (head.len() as u32, bytes.iter().map(Bytes::len).sum::<usize>() as u32);
         bytes.insert(0, head.into());
-        let Some(stored) = writer.append_note(bytes).await else {
+        let Some(stored) = writer.append_record(bytes).await else {
             rights::give_up(self, Kind::Size, file.inode);
             return false;
         };
         let end = stored.at + head_len + len;
-        if !writer.sync_note(end).await {
+        if !writer.sync_record(end).await {
             return false;
         }
         let mut inner = file.inner.lock();
         // A commit that has begun meanwhile makes the record void.
-        let noted = inner.writes.is_noting(id)
-            && writer.promise(end)
-            && inner.writes.handle_noted(id, writer.chunk(), stored.at + head_len);
-        inner.promised_by = Arc::downgrade(writer);
+        let found = inner.writes.is_recording(id)
+            && writer.acknowledge(end)
+            && inner.writes.handle_recorded(id, writer.chunk(), stored.at + head_len);
+        inner.journaled_by = Arc::downgrade(writer);
         if inner.wants_commit() {
             self.commit_soon();
         }
-        noted
+        found
     }
 
     /// Counts a sync that had to commit, and starts a journal if that happens often.
     pub(super) async fn synced_by_commit(self: &Arc<Self>, file: &Arc<FileState>) {
-        let may_journal = self.private.is_wanted() || file.inner.lock().leased_in.is_some();
+        let may_journal = self.delegated.is_wanted() || file.inner.lock().leased_in.is_some();
         if !may_journal || is_journaled(self, file.inode) {
             return;
         }
@@ -158,8 +158,8 @@ impl Client {
         let required = self.required_copies(replication).await?;
         let op = Op::BeginJournal { inode: file.inode, grant, chunk: location.chunk };
         // Without `write_behind`, only a file under a write lease gets here.
-        let qualifier = (!self.private.is_wanted()).then_some(Qualifier::Leased);
-        self.spawn_watcher();
+        let qualifier = (!self.delegated.is_wanted()).then_some(Qualifier::Leased);
+        self.spawn_cache_stream();
         let Some(asking) = Asking::begin(self, session.id(), Kind::Size, file.inode) else {
             self.give_back(vec![location]);
             return Ok(());
@@ -183,7 +183,7 @@ impl Client {
         }
         debug!(inode = %file.inode, chunk = %location.chunk, "journal started");
         self.reads.remember(location);
-        keeping.journal = Some(Journal { session: session.id(), writer, notes: 0 });
+        keeping.journal = Some(Journal { session: session.id(), writer, records: 0 });
         asking.granted(None);
         Ok(())
     }

@@ -9,10 +9,10 @@ use dfs_proto::msg::session_journal::header;
 use dfs_proto::{Attr, ChunkId, SessionId, Timestamp};
 
 use crate::engine::client::Client;
-use crate::engine::private::Busy;
+use crate::engine::delegated::Busy;
 use crate::engine::write::batch::{Batch, Entry};
 use crate::engine::write::joint::unsigned_grant;
-use crate::inode::dirty::{Limits, Noting, UPLOAD_MAX};
+use crate::inode::dirty::{JournalSync, Limits, UPLOAD_MAX};
 use crate::inode::state::FileState;
 use crate::rights::delegations::Kind;
 
@@ -55,10 +55,10 @@ impl Record {
         if !fits || inner.removed || client.rights.has(Kind::Size, file.inode) || inner.attr.version != before.version {
             return false;
         }
-        match inner.writes.begin_note(self.chunk) {
-            Noting::Nothing => return inner.writes.is_empty(),
-            Noting::Commit => return false,
-            Noting::Note { id, bytes, .. } => inner.writes.handle_ack(id, self.chunk, self.push(None, bytes)),
+        match inner.writes.begin_record(self.chunk) {
+            JournalSync::Nothing => return inner.writes.is_empty(),
+            JournalSync::Commit => return false,
+            JournalSync::Record { id, bytes, .. } => inner.writes.handle_ack(id, self.chunk, self.push(None, bytes)),
         }
         let limits = Limits { extents_max: usize::MAX, size_bytes: before.size_bytes, durable: |_| u32::MAX };
         let (extents, mtime) = (inner.writes.take_commit(limits), inner.writes.mtime());

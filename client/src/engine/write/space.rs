@@ -105,8 +105,8 @@ impl Client {
         len: usize,
         deadline: Deadline,
     ) -> Result<bool> {
-        if !self.private.is_wanted() {
-            self.declaration.note_write();
+        if !self.delegated.is_wanted() {
+            self.declaration.record_write();
             return Ok(true);
         }
         match self.writes.reservation.take(len) {
@@ -131,7 +131,7 @@ impl Client {
                 }
             };
             if reply != SpaceReply::Full {
-                self.writes.stock.has_space();
+                self.writes.chunk_pool.has_space();
             }
             if reservation.take(len) == Some(true) {
                 return Ok(true);
@@ -141,7 +141,7 @@ impl Client {
                 reservation.pause(REFUSED_PAUSE);
                 return Ok(false);
             }
-            if !self.writes.stock.may_get_space() || deadline.passed() {
+            if !self.writes.chunk_pool.may_get_space() || deadline.passed() {
                 return Err(Error::new(ErrorKind::NoSpace, "the cluster has no free space"));
             }
             tokio::time::sleep(deadline.cap(REFUSED_PAUSE)).await;
@@ -199,7 +199,7 @@ impl Client {
             };
             if must_close {
                 // The leader allocated these chunks for reserved data only.
-                self.give_back(self.writes.stock.take_all());
+                self.give_back(self.writes.chunk_pool.take_all());
                 for writer in self.writes.open_writers() {
                     tokio::spawn(async move { writer.close().await });
                 }

@@ -60,14 +60,15 @@ impl Inner {
     }
 
     /// Whether a replica of the journal still lacks data that the next commit would include.
-    pub(super) fn promise_trails(&self) -> bool {
-        self.writes.has_promises() && self.promised_by.upgrade().is_some_and(|journal| journal.holds_up_commit())
+    pub(super) fn journal_lags(&self) -> bool {
+        self.writes.has_journaled_writes()
+            && self.journaled_by.upgrade().is_some_and(|journal| journal.holds_up_commit())
     }
 
     /// Leaves the journaled data to the namenodes, which replay it after the end of the session. Returns `false` if the
     /// file has other uncommitted data.
-    fn leave_promises(&mut self) -> bool {
-        let left = self.writes.is_promised();
+    fn leave_journaled_writes(&mut self) -> bool {
+        let left = self.writes.is_all_journaled();
         if left {
             // The next read fetches the file's new extents.
             self.attr.size_bytes = self.attr.size_bytes.max(self.writes.end());
@@ -165,9 +166,9 @@ impl Client {
         let _dropping = self.losses.dropping.lock();
         file.inner.lock().failures.note(error.clone());
         // The kernel's cached attributes either include this data and are invalidated below, or do not include it.
-        let unsaved = self.private.lose_data(|| self.take_unsaved(file));
+        let unsaved = self.delegated.lose_data(|| self.take_unsaved(file));
         self.data_lost(unsaved, error);
-        self.watch.lent.take_back_soon(vec![file.inode]);
+        self.cache.kernel_leases.invalidate_soon(vec![file.inode]);
         self.tokens.drop_pages_soon(file.inode);
     }
 
@@ -259,7 +260,7 @@ impl Client {
     /// data the namenodes do not have.
     pub fn abandon_writes(self: &Arc<Self>, error: &Error, mut take: impl FnMut(&Arc<FileState>)) {
         let writers: Vec<_> = self.writes.writers.lock().drain().map(|(_, writer)| writer).collect();
-        self.writes.stock.clear();
+        self.writes.chunk_pool.clear();
         self.writes.reservation.clear();
         self.writes.committer.fail_appends(error);
         // From here on no append is buffered that the loop below would miss.
@@ -268,7 +269,7 @@ impl Client {
         }
         // Do this before the chunks end, or their data would be sent again.
         for file in self.writes.dirty_files() {
-            let left = file.inner.lock().leave_promises();
+            let left = file.inner.lock().leave_journaled_writes();
             if left { self.discard(&file) } else { take(&file) }
         }
         for writer in writers {
@@ -299,7 +300,7 @@ impl Client {
         rights::look_after(self);
         crate::engine::tokens::look_after(self);
         let client = self.clone();
-        tokio::spawn(async move { client.tell_reads().await });
+        tokio::spawn(async move { client.report_access_times().await });
         let (now, mut late) = (Instant::now(), false);
         for file in self.writes.dirty_files() {
             let mut inner = file.inner.lock();
@@ -327,7 +328,7 @@ impl Client {
         self.writes.closed.forget_committed();
         self.give_unused_chunks_back();
         self.look_after_losses();
-        if self.private.is_wanted() {
+        if self.delegated.is_wanted() {
             tokio::spawn(self.clone().renew_space());
         }
     }
@@ -345,7 +346,7 @@ impl Client {
     /// that was left to do.
     pub(crate) async fn wind_down_writes(self: &Arc<Self>) -> bool {
         let writes = &self.writes;
-        let unused = writes.stock.take_all();
+        let unused = writes.chunk_pool.take_all();
         let is_done = unused.is_empty()
             && writes.dirty_files().is_empty()
             && self.rights.inodes(Kind::Size).is_empty()
@@ -368,7 +369,7 @@ impl Client {
         let flushed = self.flush_all(deadline).await;
         // The leader replays a journal that outlives the session.
         let _ = deadline.bound("committing the journals", rights::give_back_all(self, Kind::Size)).await;
-        if self.private.journaled_bytes() > 0 {
+        if self.delegated.journaled_bytes() > 0 {
             // The lagging replicas need their streams. After a failure the leader replays the records.
             let _ = deadline.bound("sending the session's journal", self.send_queued()).await;
         }

@@ -42,7 +42,7 @@ impl WriteState {
     /// read as zeros.
     pub fn take_commit(&mut self, limits: Limits<impl Fn(ChunkId) -> u32>) -> Vec<Extent> {
         let mut extents: Vec<Extent> = Vec::new();
-        let Some(extents_max) = self.promises.room_beside(limits.extents_max) else { return extents };
+        let Some(extents_max) = self.journaled.room_beside(limits.extents_max) else { return extents };
         if self.commit.is_some() || !self.has_committable() {
             return extents;
         }
@@ -76,15 +76,15 @@ impl WriteState {
             oldest = oldest.min(segment.sequence);
             self.acked_bytes -= u64::from(len);
         }
-        let promises = std::mem::take(&mut self.promises);
-        if !promises.is_empty() {
-            oldest = oldest.min(promises.since);
+        let journaled = std::mem::take(&mut self.journaled);
+        if !journaled.is_empty() {
+            oldest = oldest.min(journaled.since);
         }
-        let extents = promises.under(extents);
+        let extents = journaled.under(extents);
         if !extents.is_empty() {
-            self.commit = Some(Commit { extents: extents.clone(), oldest, promises, is_discarded: false });
-            self.noting = None;
-            self.note_sent_time();
+            self.commit = Some(Commit { extents: extents.clone(), oldest, journaled, is_discarded: false });
+            self.recording = None;
+            self.record_sent_time();
         }
         extents
     }
@@ -101,7 +101,7 @@ impl WriteState {
     /// Whether everything written up to the mark is committed, or is part of the commit in flight.
     pub fn is_taken(&self, mark: Mark) -> bool {
         self.segments.values().all(|segment| segment.sequence > mark.0 || segment.is_committing())
-            && !self.promises.are_older_than(mark)
+            && !self.journaled.are_older_than(mark)
     }
 
     /// The oldest write in `[start, end)` that no commit has taken.
@@ -131,11 +131,11 @@ impl WriteState {
     pub fn handle_refused(&mut self) {
         if let Some(commit) = self.commit.take().filter(|commit| !commit.is_discarded) {
             // The next commit includes the journaled data, even where newer writes cover it.
-            for extent in commit.extents.iter().filter(|extent| !commit.promises.are_in(extent.chunk)) {
+            for extent in commit.extents.iter().filter(|extent| !commit.journaled.are_in(extent.chunk)) {
                 self.inherit(extent.file_offset, extent.file_end(), commit.oldest);
             }
             // The client writes no journal record while a commit is in flight.
-            self.promises = commit.promises;
+            self.journaled = commit.journaled;
         }
         for segment in self.segments.values_mut() {
             let len = segment.len();

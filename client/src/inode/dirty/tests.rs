@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use dfs_proto::limits::{NOTE_RANGES_MAX, NOTED_RANGES_MAX};
+use dfs_proto::limits::{JOURNAL_RANGES_MAX, RECORD_RANGES_MAX};
 use proptest::prelude::*;
 
 use super::*;
@@ -290,81 +290,84 @@ fn many_tiny_writes_are_gathered() {
 }
 
 /// Starts a journal record of all dirty data, and returns it with its bytes.
-fn note(state: &mut WriteState) -> (UploadId, Vec<(u64, u32)>, Vec<u8>) {
-    match state.begin_note(JOURNAL) {
-        Noting::Note { id, ranges, bytes } => (id, ranges, bytes.concat()),
+fn record(state: &mut WriteState) -> (UploadId, Vec<(u64, u32)>, Vec<u8>) {
+    match state.begin_record(JOURNAL) {
+        JournalSync::Record { id, ranges, bytes } => (id, ranges, bytes.concat()),
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn what_was_promised_is_committed_though_newer_bytes_lie_over_it() {
+fn what_was_acknowledged_is_committed_though_newer_bytes_lie_over_it() {
     let mut state = WriteState::default();
     state.write(100, filled(1, 50), NOW);
     let mark = state.mark();
-    let (id, ranges, bytes) = note(&mut state);
+    let (id, ranges, bytes) = record(&mut state);
     assert_eq!((&ranges[..], bytes.len()), (&[(100, 50)][..], 50));
-    assert!(state.handle_noted(id, JOURNAL, 7));
-    assert!(matches!(state.begin_note(JOURNAL), Noting::Nothing));
+    assert!(state.handle_recorded(id, JOURNAL, 7));
+    assert!(matches!(state.begin_record(JOURNAL), JournalSync::Nothing));
     assert!(!state.is_done(mark) && state.waits_on(JOURNAL));
     state.write(90, filled(2, 20), NOW);
     assert_eq!(state.take_acked(10), [Extent { file_offset: 100, chunk: JOURNAL, chunk_offset: 7, len: 50 }]);
-    assert!(matches!(state.begin_note(JOURNAL), Noting::Commit), "nobody knows what the version will be");
+    assert!(matches!(state.begin_record(JOURNAL), JournalSync::Commit), "nobody knows what the version will be");
     state.handle_refused();
     assert_eq!(state.take_acked(10).len(), 1);
     state.handle_committed();
     assert!(state.is_done(mark) && !state.waits_on(JOURNAL) && !state.is_empty());
-    note(&mut state);
+    record(&mut state);
 }
 
 #[test]
-fn a_note_that_a_commit_has_overtaken_promises_nothing() {
+fn a_record_that_a_commit_has_overtaken_acknowledges_nothing() {
     let mut state = WriteState::default();
     state.write(0, filled(1, 10), NOW);
-    let (first, ..) = note(&mut state);
-    assert!(state.handle_noted(first, JOURNAL, 0));
+    let (first, ..) = record(&mut state);
+    assert!(state.handle_recorded(first, JOURNAL, 0));
     state.write(20, filled(1, 10), NOW);
-    let (second, ..) = note(&mut state);
+    let (second, ..) = record(&mut state);
     assert_eq!(state.take_acked(10).len(), 1);
-    assert!(!state.is_noting(second) && !state.handle_noted(second, JOURNAL, 10));
+    assert!(!state.is_recording(second) && !state.handle_recorded(second, JOURNAL, 10));
     state.handle_committed();
     assert_eq!(state.next_upload().unwrap().runs, [[filled(1, 10)]], "its bytes are stored like others");
 }
 
 #[test]
-fn what_a_lost_journal_promised_is_committed_from_there() {
+fn what_a_lost_journal_acknowledged_is_committed_from_there() {
     let mut state = WriteState::default();
     state.write(0, filled(1, 10), NOW);
-    let (id, ..) = note(&mut state);
-    state.handle_noted(id, JOURNAL, 0);
+    let (id, ..) = record(&mut state);
+    state.handle_recorded(id, JOURNAL, 0);
     state.handle_lost(JOURNAL);
     assert!(state.waits_on(JOURNAL) && !state.has_due());
     assert_eq!(state.take_acked(10).len(), 1);
     state.handle_refused();
     state.handle_taken(JOURNAL);
-    assert!(!state.waits_on(JOURNAL) && !state.owes_promises() && state.has_due(), "it belongs to somebody else");
+    assert!(
+        !state.waits_on(JOURNAL) && !state.owes_journaled_writes() && state.has_due(),
+        "it belongs to somebody else"
+    );
 }
 
 #[test]
-fn what_was_synced_is_promised_while_it_is_committed() {
+fn what_was_synced_is_acknowledged_while_it_is_committed() {
     let mut state = WriteState::default();
     state.write(0, filled(1, 10), NOW);
-    let (id, ..) = note(&mut state);
-    assert!(!state.is_promised());
-    state.handle_noted(id, JOURNAL, 0);
-    assert!(state.is_promised());
+    let (id, ..) = record(&mut state);
+    assert!(!state.is_all_journaled());
+    state.handle_recorded(id, JOURNAL, 0);
+    assert!(state.is_all_journaled());
     state.take_acked(10);
-    assert!(state.is_promised());
+    assert!(state.is_all_journaled());
     state.handle_refused();
-    assert!(state.is_promised());
+    assert!(state.is_all_journaled());
 }
 
 #[test]
 fn a_refused_commit_leaves_nothing_to_wait_for_in_a_discarded_buffer() {
     let mut state = WriteState::default();
     state.write(0, filled(1, 10), NOW);
-    let (id, ..) = note(&mut state);
-    state.handle_noted(id, JOURNAL, 0);
+    let (id, ..) = record(&mut state);
+    state.handle_recorded(id, JOURNAL, 0);
     state.take_acked(10);
     state.discard();
     let mark = state.force();
@@ -373,22 +376,22 @@ fn a_refused_commit_leaves_nothing_to_wait_for_in_a_discarded_buffer() {
 }
 
 #[test]
-fn a_note_has_room_for_little() {
+fn a_record_has_room_for_little() {
     let mut state = WriteState::default();
     state.write(0, filled(1, STREAM_MIN as usize), NOW);
-    assert!(matches!(state.begin_note(JOURNAL), Noting::Commit));
+    assert!(matches!(state.begin_record(JOURNAL), JournalSync::Commit));
     let mut state = WriteState::default();
-    (0..=NOTE_RANGES_MAX as u64).for_each(|n| assert_eq!(state.write(2 * n, filled(1, 1), NOW), 0));
-    assert!(matches!(state.begin_note(JOURNAL), Noting::Commit));
+    (0..=RECORD_RANGES_MAX as u64).for_each(|n| assert_eq!(state.write(2 * n, filled(1, 1), NOW), 0));
+    assert!(matches!(state.begin_record(JOURNAL), JournalSync::Commit));
     let mut state = WriteState::default();
-    let notes = (0..).take_while(|_| {
+    let records = (0..).take_while(|_| {
         state.write(0, filled(1, 1), NOW);
-        match state.begin_note(JOURNAL) {
-            Noting::Note { id, .. } => state.handle_noted(id, JOURNAL, 0),
+        match state.begin_record(JOURNAL) {
+            JournalSync::Record { id, .. } => state.handle_recorded(id, JOURNAL, 0),
             _ => false,
         }
     });
-    assert_eq!(notes.count(), NOTED_RANGES_MAX);
+    assert_eq!(records.count(), JOURNAL_RANGES_MAX);
 }
 
 #[derive(Clone, Debug)]
@@ -409,9 +412,9 @@ enum Step {
     Committed,
     Refused,
     /// A sync starts a journal record.
-    Note,
+    JournalRecord,
     /// The record reaches the journal, or fails.
-    Noted(bool),
+    FoundRecord(bool),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -426,8 +429,8 @@ fn step() -> impl Strategy<Value = Step> {
         2 => prop_oneof![1usize..4, Just(1000)].prop_map(Step::TakeCommit),
         2 => Just(Step::Committed),
         1 => Just(Step::Refused),
-        4 => Just(Step::Note),
-        4 => prop::bool::weighted(0.8).prop_map(Step::Noted),
+        4 => Just(Step::JournalRecord),
+        4 => prop::bool::weighted(0.8).prop_map(Step::FoundRecord),
     ]
 }
 
@@ -449,10 +452,10 @@ struct World {
     /// The file's version at the namenode.
     version: u64,
     /// The records in the journal, each with the version that it names and its writes.
-    notes: Vec<(u64, Writes)>,
-    noting: Option<UnderWay>,
+    records: Vec<(u64, Writes)>,
+    recording: Option<UnderWay>,
     /// The file's content at the last journaled sync. `later` has the writes since.
-    promised: Vec<u8>,
+    acknowledged: Vec<u8>,
     later: Writes,
 }
 
@@ -461,7 +464,7 @@ struct UnderWay {
     id: UploadId,
     at: u32,
     /// The file's content that the record makes durable.
-    promises: Vec<u8>,
+    journaled: Vec<u8>,
     writes: usize,
 }
 
@@ -481,7 +484,7 @@ impl World {
                 self.drain();
                 self.committed.resize(size as usize, 0);
                 self.version += 1;
-                self.promise(self.model.clone(), self.later.len());
+                self.acknowledge(self.model.clone(), self.later.len());
             }
             Step::Force => {
                 self.state.force();
@@ -512,19 +515,19 @@ impl World {
                 self.state.handle_refused();
                 self.sent.clear();
             }
-            Step::Note => self.note(),
-            Step::Noted(well) => self.noted(well),
+            Step::JournalRecord => self.record(),
+            Step::FoundRecord(well) => self.found(well),
         }
     }
 
-    fn note(&mut self) {
-        if self.noting.is_some() {
+    fn record(&mut self) {
+        if self.recording.is_some() {
             return;
         }
-        match self.state.begin_note(JOURNAL) {
-            Noting::Commit => {}
-            Noting::Nothing => self.promise(self.model.clone(), self.later.len()),
-            Noting::Note { id, ranges, bytes } => {
+        match self.state.begin_record(JOURNAL) {
+            JournalSync::Commit => {}
+            JournalSync::Nothing => self.acknowledge(self.model.clone(), self.later.len()),
+            JournalSync::Record { id, ranges, bytes } => {
                 let (bytes, chunk) = (bytes.concat(), self.chunks.entry(JOURNAL).or_default());
                 let (at, mut from) = (chunk.len() as u32, 0);
                 chunk.extend_from_slice(&bytes);
@@ -533,42 +536,42 @@ impl World {
                     (offset, bytes[from - len as usize..from].to_vec())
                 };
                 // The record is in the journal whether or not the client learns of it.
-                self.notes.push((self.version, ranges.into_iter().map(piece).collect()));
-                self.noting = Some(UnderWay { id, at, promises: self.model.clone(), writes: self.later.len() });
+                self.records.push((self.version, ranges.into_iter().map(piece).collect()));
+                self.recording = Some(UnderWay { id, at, journaled: self.model.clone(), writes: self.later.len() });
             }
         }
     }
 
-    fn noted(&mut self, well: bool) {
-        let Some(UnderWay { id, at, promises, writes }) = self.noting.take() else { return };
+    fn found(&mut self, well: bool) {
+        let Some(UnderWay { id, at, journaled, writes }) = self.recording.take() else { return };
         if !well {
             self.state.handle_failure(id);
-        } else if self.state.handle_noted(id, JOURNAL, at) {
-            self.promise(promises, writes);
+        } else if self.state.handle_recorded(id, JOURNAL, at) {
+            self.acknowledge(journaled, writes);
         }
     }
 
-    fn promise(&mut self, bytes: Vec<u8>, writes: usize) {
-        self.promised = bytes;
+    fn acknowledge(&mut self, bytes: Vec<u8>, writes: usize) {
+        self.acknowledged = bytes;
         self.later.drain(..writes);
     }
 
     /// Checks the file that a client crash would leave now, whether or not the commit in flight succeeds. Each byte
     /// must hold the journaled value or one that was written since.
-    fn check_promises(&self) {
+    fn check_journaled_writes(&self) {
         let mut with_commit = self.committed.clone();
         self.sent.iter().for_each(|extent| self.carry_out(extent, &mut with_commit));
         let version = self.version + u64::from(!self.sent.is_empty());
         for (mut file, version) in [(self.committed.clone(), self.version), (with_commit, version)] {
-            let current = self.notes.iter().filter(|(named, _)| *named >= version);
+            let current = self.records.iter().filter(|(named, _)| *named >= version);
             current.flat_map(|(_, pieces)| pieces).for_each(|(offset, bytes)| put(&mut file, *offset, bytes));
-            for at in 0..file.len().max(self.promised.len()) {
+            for at in 0..file.len().max(self.acknowledged.len()) {
                 let byte = file.get(at).unwrap_or(&0);
                 let since = |(offset, bytes): &(u64, Vec<u8>)| {
                     at.checked_sub(*offset as usize).and_then(|place| bytes.get(place)) == Some(byte)
                 };
-                let promised = self.promised.get(at).unwrap_or(&0) == byte;
-                assert!(promised || self.later.iter().any(since), "byte {at} is {byte}");
+                let acknowledged = self.acknowledged.get(at).unwrap_or(&0) == byte;
+                assert!(acknowledged || self.later.iter().any(since), "byte {at} is {byte}");
             }
         }
     }
@@ -602,7 +605,7 @@ impl World {
 
     /// A flush without failures.
     fn drain(&mut self) {
-        self.noted(true);
+        self.found(true);
         let mark = self.state.force();
         while !self.state.is_done(mark) {
             self.committed();
@@ -611,7 +614,7 @@ impl World {
                 let upload = self.uploads.remove(0);
                 self.ack(upload);
             }
-            self.sent = self.state.take_acked(if self.state.owes_promises() { 1000 } else { 2 });
+            self.sent = self.state.take_acked(if self.state.owes_journaled_writes() { 1000 } else { 2 });
         }
         self.committed();
     }
@@ -646,7 +649,7 @@ proptest! {
         let mut world = World::default();
         for step in &steps {
             world.run(step);
-            world.check_promises();
+            world.check_journaled_writes();
             let state = &world.state;
             prop_assert!(same_bytes(&world.read(), &world.model), "after {:?}", step);
             prop_assert_eq!(world.held, state.bytes);

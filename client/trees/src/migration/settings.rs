@@ -23,7 +23,7 @@ const POLL: Duration = Duration::from_millis(100);
 pub async fn copy_policies(dfs: &Dfs, top: InodeId, copy: InodeId) -> Result<()> {
     let end = tokio::time::Instant::now() + WALK_WAIT;
     let wait = async |(_, directory): (Binding, InodeId)| {
-        while dfs.governance(directory).await?.own(directory).is_some_and(|own| own.counting) {
+        while dfs.effective_policy(directory).await?.own(directory).is_some_and(|own| own.counting) {
             if tokio::time::Instant::now() >= end {
                 return Err(Error::new(ErrorKind::Timeout, "timed out waiting for a policy to apply to the copy"));
             }

@@ -84,7 +84,7 @@ impl Stage {
 
     /// The copy inherits the policy that it will have in `parent`.
     pub async fn ensure_junction(&self, dfs: &Dfs, parent: InodeId, group: GroupId) -> Result<InodeId> {
-        dfs.set_policy(self.directory, dfs.governance(parent).await?.policy).await?;
+        dfs.set_policy(self.directory, dfs.effective_policy(parent).await?.policy).await?;
         let copy = match self.junction(dfs).await? {
             Some(copy) => copy,
             None => junctions::add(dfs, &ROOT, self.directory, &Name::new(COPY)?, group, 0o700, 0).await?.inode,

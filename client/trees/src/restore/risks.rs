@@ -68,7 +68,7 @@ async fn risk_of_losing(
     let inode = present(lost.attr.inode);
     match lost.attr.kind {
         FileKind::Directory => {
-            let has_settings = scheduled.contains(&inode) || dfs.governance(inode).await?.own(inode).is_some();
+            let has_settings = scheduled.contains(&inode) || dfs.effective_policy(inode).await?.own(inode).is_some();
             Ok(has_settings.then_some(RestoreRisk::LosesSettings))
         }
         FileKind::File if caller.uid != 0 => match dfs.access(caller, lost.attr.inode, 4).await {

@@ -38,7 +38,7 @@ fn a_copy_prefers_its_class_and_a_move_requires_it() {
     let (_rig, store) = labelled();
     assert_eq!([1, 2, 3].map(|id| copy_to(&store, "ssd", ChunkId(id))), [1; 3]);
     copy_to(&store, "tape", CHUNK);
-    assert_eq!(store.move_to_class(CHUNK, &class("tape")).unwrap(), Moved::NoRoom);
+    assert_eq!(store.move_to_class(CHUNK, &class("tape")).unwrap(), Moved::NoSpace);
     assert_eq!(store.move_to_class(ChunkId(1), &class("ssd")).unwrap(), Moved::Needless);
     assert_eq!(store.move_to_class(ChunkId(1), &class("hdd")).unwrap(), Moved::Yes);
     assert_eq!(store.get(ChunkId(1)).unwrap().volume, 0);

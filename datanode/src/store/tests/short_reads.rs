@@ -1,13 +1,13 @@
 //! Short reads of sealed replicas, whose index entries come from the cache.
 
-use dfs_proto::msg::node::{GatherSource, Piece};
+use dfs_proto::msg::node::{CompactionSource, Piece};
 use dfs_proto::{Capability, CapabilityKey, Timestamp};
 use dfs_rpc::VirtualTime;
 use dfs_rpc::virtual_time::Cost;
 
 use super::*;
-use crate::gather::read_here;
-use crate::gather::runs::{Runs, in_order};
+use crate::compaction::read_here;
+use crate::compaction::runs::{Runs, in_order};
 
 /// The read system calls of this thread. Asking costs one more.
 fn read_calls() -> u32 {
@@ -66,7 +66,7 @@ fn a_batch_of_a_fragmented_file_opens_each_source_once_and_reads_neighbours_toge
         store.copy_frames(&mut incoming, &all).unwrap();
         store.publish(incoming).unwrap();
         let capability = Capability::sign(&key, chunk, dfs_proto::Access::Read, NodeId(1), Timestamp::default());
-        sources.push(GatherSource { chunk, epoch: SECOND, replicas: Vec::new(), capability });
+        sources.push(CompactionSource { chunk, epoch: SECOND, replicas: Vec::new(), capability });
         contents.push(all.iter().flat_map(|(_, bytes)| bytes.to_vec()).collect::<Vec<u8>>());
     }
     let old = |number: u32| Piece { source: 0, offset: 3 * number * PAGE, len: 2 * PAGE };

@@ -90,7 +90,7 @@ fn a_volume_whose_folder_vanishes_fails_and_a_new_disk_takes_its_place() {
     // A directory with other content is refused, and a new, empty disk is accepted.
     fs::create_dir(&dir).unwrap();
     fs::write(dir.join("thesis.tex"), "x").unwrap();
-    assert!(matches!(store.replace_volume(&rig.config, &dir), Err(VolumeError::Home(HomeError::NotOurs(_)))));
+    assert!(matches!(store.replace_volume(&rig.config, &dir), Err(VolumeError::DataDir(DataDirError::NotOurs(_)))));
     fs::remove_file(dir.join("thesis.tex")).unwrap();
     let number = store.replace_volume(&rig.config, &dir).unwrap().unwrap();
     store.scan_added(number);
@@ -142,7 +142,7 @@ fn a_failed_volume_that_is_in_order_again_comes_back_with_its_replicas() {
     let digests = store.digests();
     fs::rename(&dir, dir.with_extension("pulled")).unwrap();
     store.maintain(0);
-    assert!(matches!(store.add_volume(&rig.config, &dir), Err(VolumeError::Home(HomeError::Empty(_)))));
+    assert!(matches!(store.add_volume(&rig.config, &dir), Err(VolumeError::DataDir(DataDirError::Empty(_)))));
     fs::rename(dir.with_extension("pulled"), &dir).unwrap();
     assert!(matches!(store.replace_volume(&rig.config, &dir), Err(VolumeError::SameDisk(_))));
     let number = store.add_volume(&rig.config, &dir).unwrap().unwrap();

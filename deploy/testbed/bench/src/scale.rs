@@ -377,7 +377,7 @@ fn file_name(number: u64) -> Result<Name> {
 /// Creates empty files, and returns their directory.
 async fn create_files(config: &ClusterConfig, count: u64) -> Result<InodeId> {
     let client =
-        Dfs::connect(config, ClientOptions { remember: true, write_behind: true, ..Default::default() }).await?;
+        Dfs::connect(config, ClientOptions { cache_metadata: true, write_behind: true, ..Default::default() }).await?;
     let directory = client.mkdir_all(&Caller::ROOT, "/data", 0o755).await?.inode;
     for number in 0..count {
         client

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::ValueEnum;
 
 use crate::run::{cargo, must, workspace};
@@ -10,6 +10,10 @@ use crate::{compat, manual, prerequisites, tools};
 
 /// `--all-targets` leaves out the tests that are built only when asked for by name.
 const ALL_TARGETS: [&[&str]; 2] = [&["--all-targets"], &["--test=mount", "--test=cluster", "--test=simulation"]];
+
+/// Type names that the glossary's terms have replaced, and that no type uses in another sense.
+const RETIRED_TYPES: &str = "Duty[A-Z]\\w*|Private|Watch|Watches|Life|Revocation|RevocationDone|Lent|Noted|LeftNotes|\
+    Promises|Told|Gather\\w*|Governed\\w*|Governance|Past\\w*|Board|Reign|Holding|Stock|Near|Door|Train|Surroundings";
 
 #[derive(clap::Args)]
 pub struct Options {
@@ -26,7 +30,7 @@ enum Lint {
     Links,
     /// Ruff and mypy
     Python,
-    /// Clippy, with warnings denied
+    /// Retired type names, and Clippy with warnings denied
     Clippy,
     /// The dependencies' licences and sources
     Licences,
@@ -38,7 +42,7 @@ pub fn run(options: &Options) -> Result<()> {
         Lint::Rustfmt => rustfmt(),
         Lint::Links => manual::check_links(),
         Lint::Python => compat::lint(),
-        Lint::Clippy => clippy(&["--", "--deny", "warnings"]),
+        Lint::Clippy => type_names().and_then(|()| clippy(&["--", "--deny", "warnings"])),
         Lint::Licences => licences(),
     })
 }
@@ -52,6 +56,19 @@ pub fn fix() -> Result<()> {
 fn rustfmt() -> Result<()> {
     must(&mut cargo(["fmt", "--all", "--check"]))?;
     must(&mut cargo(["fmt", "--check", "--manifest-path", "deploy/testbed/fuzz/Cargo.toml"]))
+}
+
+fn type_names() -> Result<()> {
+    let definition = format!("(struct|enum|trait|type) ({RETIRED_TYPES})");
+    let mut grep = Command::new("git");
+    let found = grep.args(["grep", "--untracked", "-nwE", &definition, "*.rs"]).current_dir(workspace()).output()?;
+    let lines = [found.stdout, found.stderr].concat();
+    ensure!(
+        lines.is_empty(),
+        "the check for retired type names failed; use the terms of docs/glossary.md:\n{}",
+        String::from_utf8_lossy(&lines)
+    );
+    Ok(())
 }
 
 fn clippy(arguments: &[&str]) -> Result<()> {

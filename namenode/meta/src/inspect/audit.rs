@@ -152,7 +152,7 @@ fn add(acts: &mut Vec<Act>, op: &Op, uid: u32, created: Option<InodeId>) {
         Op::Fallocate { inode, .. } | Op::CloneRange { inode, .. } | Op::BeginJournal { inode, .. } => {
             acts.push(Act::on_inode(Action::Write, None, *inode));
         }
-        Op::Sequence { steps } => steps.iter().for_each(|step| add(acts, &step.op, step.caller.uid, step.inode)),
+        Op::Batch { steps } => steps.iter().for_each(|step| add(acts, &step.op, step.caller.uid, step.inode)),
         Op::Open { write: false, .. }
         | Op::MakeNameless { .. }
         | Op::Lease { .. }
@@ -160,15 +160,15 @@ fn add(acts: &mut Vec<Act>, op: &Op, uid: u32, created: Option<InodeId>) {
         | Op::Release { .. }
         | Op::AllocateChunks { .. }
         | Op::CloseSession
-        | Op::NoteReads { .. }
+        | Op::RecordReads { .. }
         | Op::Lock { .. }
         | Op::LockFenced { .. }
         | Op::Unlock { .. }
         | Op::Reserve { .. }
-        | Op::Share { .. }
+        | Op::Undelegate { .. }
         | Op::Delegate(_)
         | Op::Return { .. }
-        | Op::Passed { .. } => {}
+        | Op::Elided { .. } => {}
     }
 }
 

@@ -17,7 +17,7 @@ mod locks;
 mod nodes;
 mod owners;
 mod parents;
-mod past_index;
+mod pre_image_index;
 mod retained;
 mod sessions;
 mod storage;
@@ -161,7 +161,7 @@ const TREE_CHECKS: &[Check] = &[
 
 /// These need rows from outside a directory tree.
 const CLUSTER_CHECKS: &[Check] = &[
-    |view, _, found| past_index::check(view, found),
+    |view, _, found| pre_image_index::check(view, found),
     |view, _, found| history::check(view, found),
     |view, _, found| leases::check(view, found),
     |view, _, found| retained::check(view, found),

@@ -5,14 +5,14 @@ use dfs_proto::msg::junctions::{CONTAINING_MAX, Junction, JunctionId, JunctionRe
 use dfs_proto::trash::Removed;
 use dfs_proto::{Caller, ErrorKind, InodeId, NodeId, SessionId, WireError};
 
+use crate::machine::delegated::{self, Touched};
 use crate::machine::history::places::{self, Viewer, joined};
 use crate::machine::history::schedules::spanning;
 use crate::machine::junctions::select_below;
 use crate::machine::parents::DEPTH_MAX;
-use crate::machine::private::{self, Touched};
 use crate::machine::scope::{self, Guard};
 use crate::machine::tx::{Failure, settle};
-use crate::machine::{links, past};
+use crate::machine::{links, pre_images};
 use crate::state::rows::history::TombstoneRow;
 use crate::state::rows::{self, RemovalRow, junctions};
 use crate::state::view::{Fault, View};
@@ -37,10 +37,10 @@ pub fn list(
             return Ok(JunctionReply::List { list: Vec::new(), next: None });
         }
         places::require_reached_then(view, caller, top)?;
-        match past::seen(view, top)? {
-            Some((past, root)) => {
-                let all = junctions::span(view, past.snapshot())?.map(|row| row.junctions).unwrap_or_default();
-                page(&past, Viewer { root, caller }, all, from)
+        match pre_images::seen(view, top)? {
+            Some((snapshot_view, root)) => {
+                let all = junctions::span(view, snapshot_view.snapshot())?.map(|row| row.junctions).unwrap_or_default();
+                page(&snapshot_view, Viewer { root, caller }, all, from)
             }
             None => page(view, Viewer { root: top, caller }, junctions::stubs(view)?, from),
         }
@@ -64,7 +64,7 @@ fn page(view: &dyn View, viewer: Viewer<'_>, all: Vec<JunctionId>, from: Junctio
 /// The delegations whose holders may have moved a junction, or closed a directory above one.
 pub fn delegations(view: &dyn View) -> Result<Vec<(InodeId, SessionId)>, Fault> {
     let inodes = spanning(view)?.into_iter().collect();
-    private::in_the_way(view, rows::RECLAIM_QUEUE, &Touched { inodes, ..Touched::default() })
+    delegated::in_the_way(view, rows::RECLAIM_QUEUE, &Touched { inodes, ..Touched::default() })
 }
 
 /// A confined key gets the targets in its reach, without the former paths, which may lie outside.

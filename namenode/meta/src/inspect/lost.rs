@@ -121,7 +121,7 @@ pub(super) fn bytes_beyond(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::command::Body;
+    use crate::machine::command::Command;
     use crate::testing::{NODES, Rig};
 
     /// One chunk with 10 bytes of each of the files `/0` to `/3`.
@@ -157,7 +157,7 @@ mod tests {
     fn a_truncated_chunk_names_only_the_files_beyond_its_end() {
         let (mut rig, chunk) = shared_chunk();
         let row = rows::chunk(&rig.state, chunk).unwrap().unwrap();
-        rig.apply(Body::CutChunk { chunk, epoch: row.epoch, len: 26, replicas: row.replicas }).unwrap();
+        rig.apply(Command::CutChunk { chunk, epoch: row.epoch, len: 26, replicas: row.replicas }).unwrap();
         let found = search(&rig, &NODES[..1], &[]).files.into_values();
         let found: Vec<_> = found.map(|file| (file.path.unwrap(), file.bytes, file.down.len())).collect();
         assert_eq!(found, [(b"/2".to_vec(), 4, 0), (b"/3".to_vec(), 10, 0)]);

@@ -43,7 +43,7 @@ impl MoveCount {
     /// `None` unless the operation takes a directory into a quota.
     pub fn begin(view: &dyn View, op: &Op) -> Result<Option<MoveCount>, Fault> {
         let Op::Rename { from_parent, to_parent, to_name, mode, .. } = op else { return Ok(None) };
-        if from_parent == to_parent || rows::governed(view)?.is_none() {
+        if from_parent == to_parent || rows::quota_domains(view)?.is_none() {
             return Ok(None);
         }
         let (mut trees, mut is_needed) = (Vec::new(), false);
@@ -84,12 +84,12 @@ impl MoveCount {
             let leaving = self.trees.get(1 - position).map_or(freed, |other| other.usage);
             for domain in &tree.quotas {
                 let Some(row) = rows::domain(view, *domain)? else { continue };
-                let governed = describe(view, *domain, row)?;
+                let quota_domain = describe(view, *domain, row)?;
                 let bytes = tree.usage.bytes.saturating_sub(leaving.bytes);
                 let files = tree.usage.files.saturating_sub(leaving.files);
-                let lacks_bytes = governed.free_bytes().is_some_and(|free| bytes > free);
-                if lacks_bytes || governed.free_files().is_some_and(|free| files > free) {
-                    return Ok(Err(refusal(governed.quota, lacks_bytes, snapshot_bytes(view, *domain)?)));
+                let lacks_bytes = quota_domain.free_bytes().is_some_and(|free| bytes > free);
+                if lacks_bytes || quota_domain.free_files().is_some_and(|free| files > free) {
+                    return Ok(Err(refusal(quota_domain.quota, lacks_bytes, snapshot_bytes(view, *domain)?)));
                 }
             }
             let Some(directory) = tree.counting else { continue };

@@ -22,13 +22,13 @@ use dfs_proto::msg::admin::{ChunkInfo, FileInfo, Liveness};
 use dfs_proto::msg::meta::{Answer, DirEntry, DirPage, LockClaim, Op, OpenedFile, Query, StatFs};
 use dfs_proto::{Caller, ErrorKind, Grant, InodeId, Name, NodeId, Refusal, SessionId, Timestamp, WireError};
 
+use crate::machine::delegated::{self, Touched};
 use crate::machine::history::places;
 use crate::machine::ops::{lease, lock};
 use crate::machine::permission::{self, EXECUTE, READ, WRITE};
-use crate::machine::private::{self, Touched};
 use crate::machine::scope::Guard;
 use crate::machine::tx::{Failure, refuse, settle};
-use crate::machine::{domain, hashes, junctions, past, removal, tree};
+use crate::machine::{domain, hashes, junctions, pre_images, removal, tree};
 use crate::state::locks;
 use crate::state::rows::{self, Content, UNDECIDED};
 use crate::state::view::{Fault, View};
@@ -49,19 +49,19 @@ pub struct Asker<'a> {
 
 /// The delegations that block the query, or that cover inodes in its answer. The leader must recall them before it
 /// sends `answer`.
-pub fn private_in_answer(
+pub fn delegated_in_answer(
     view: &dyn View,
     session: SessionId,
     query: &Query,
     answer: &Result<Answer, WireError>,
 ) -> Result<Vec<(InodeId, SessionId)>, Fault> {
-    let mut found = private::in_the_way(view, session, &Touched::by_query(query))?;
+    let mut found = delegated::in_the_way(view, session, &Touched::by_query(query))?;
     if matches!(query, Query::Open { read: false, .. }) {
         // A session may need a new grant to commit its leased journal.
         found.retain(|(_, holder)| *holder != session);
     }
     if let Ok(answer) = answer {
-        found.extend(private::shown(view, session, answer)?);
+        found.extend(delegated::shown(view, session, answer)?);
     }
     Ok(found)
 }
@@ -128,7 +128,7 @@ fn dispatch(
             left.files = left.files.map(|free| domain::files_of_client(free, true));
             Answer::Allowance(left)
         }),
-        Query::Governance { inode } => domains::governance(view, *inode).map(Answer::Governance),
+        Query::EffectivePolicy { inode } => domains::effective_policy(view, *inode).map(Answer::EffectivePolicy),
         query if snapshot.is_some() => snapshots::answer(view, asker, nodes, query),
         Query::Lookup { parent, name } => match look_up(view, asker, *parent, name) {
             Err(Failure::Refused(error)) if error.kind == ErrorKind::NotFound => {
@@ -173,9 +173,9 @@ pub fn check_grants(view: &dyn View, session: SessionId, op: &Op) -> Result<Resu
         Op::CloneRange { source, source_grant, inode, grant, .. } => {
             vec![(source_grant, *source, false), (grant, *inode, true)]
         }
-        Op::NoteReads { reads } => reads.iter().map(|read| (&read.grant, read.inode, false)).collect(),
+        Op::RecordReads { reads } => reads.iter().map(|read| (&read.grant, read.inode, false)).collect(),
         // A step can use a grant that an earlier step returns, so `apply` checks the steps of a restricted key.
-        Op::Sequence { .. } => return Ok(Ok(())),
+        Op::Batch { .. } => return Ok(Ok(())),
         Op::SetAttr { grant: None, .. }
         | Op::Make { .. }
         | Op::Link { .. }
@@ -192,8 +192,8 @@ pub fn check_grants(view: &dyn View, session: SessionId, op: &Op) -> Result<Resu
         | Op::RemoveXattr { .. }
         | Op::Reserve { .. }
         | Op::Open { .. }
-        | Op::Share { .. }
-        | Op::Passed { .. }
+        | Op::Undelegate { .. }
+        | Op::Elided { .. }
         | Op::LockFenced { .. }
         | Op::MakeNameless { .. }
         | Op::Publish { .. }
@@ -250,7 +250,7 @@ fn file_info_within(
     (extents_max, chunks_max): (usize, usize),
     nodes: &dyn Fn(NodeId) -> Liveness,
 ) -> Result<Result<(FileInfo, Option<u64>), WireError>, Fault> {
-    settle(past::within(view, inode, |view, inode| {
+    settle(pre_images::within(view, inode, |view, inode| {
         let file = tree::live_inode(view, inode)?.span(inode);
         let (mut extents, mut ids, mut next) = (Vec::new(), BTreeSet::new(), None);
         rows::extents_past(view, file, from, &mut |mut extent| {
@@ -390,7 +390,7 @@ fn open_ahead(
     let opened = open(view, asker, nodes, inode, true, false)?;
     let mut ahead = Vec::with_capacity(others.len());
     for other in others {
-        if private::held_by_another(view, asker.session, *other)?.is_some() {
+        if delegated::held_by_another(view, asker.session, *other)?.is_some() {
             continue;
         }
         match open(view, asker, nodes, *other, true, false) {
@@ -408,7 +408,7 @@ fn open_ahead(
 /// the session. Otherwise the session could lose it without notice.
 pub fn is_kept(view: &dyn View, inode: InodeId, session: SessionId) -> Result<bool, Fault> {
     if let Some((snapshot, _)) = inode.snapshot() {
-        return Ok(past::coverage::tagged(view, snapshot)?.is_some());
+        return Ok(pre_images::coverage::tagged(view, snapshot)?.is_some());
     }
     let Some(row) = rows::inode(view, inode)? else { return Ok(false) };
     if row.nlink > 0 {

@@ -44,7 +44,7 @@ pub fn exposed(
         if listed >= LISTED_MAX {
             return Ok((chunks, Some(chunk)));
         }
-        if row.live_bytes == 0 || row.state == ChunkState::Gathering || row.is_written_off() {
+        if row.live_bytes == 0 || row.state == ChunkState::Compacting || row.is_written_off() {
             continue;
         }
         if let Some(sets) = crate::inspect::health::exposure(view, chunk, known, places, failed)? {

@@ -72,7 +72,7 @@ impl LocalTree {
             self.tops.insert(directory, (page.parent, None));
         }
         let parent = if has_entry { page.parent } else { InodeId::ROOT };
-        let content = Content::Directory { parent, next_cookie: page.next_cookie, private: Some(self.session) };
+        let content = Content::Directory { parent, next_cookie: page.next_cookie, delegated_to: Some(self.session) };
         self.add_inode(&page.attr, content, xattrs)?;
         self.directories.insert(directory);
         self.hints.remove(&directory);
@@ -130,7 +130,7 @@ impl LocalTree {
     }
 
     /// Records which of the directories that were just installed have a quota or a policy of their own, or locked files.
-    pub fn note_domains(&mut self, domains: &[InodeId]) {
+    pub fn record_domains(&mut self, domains: &[InodeId]) {
         let lists = domains.split(|inode| *inode == BEFORE_PINNED);
         for (known, listed) in [&mut self.domains, &mut self.pinned].into_iter().zip(lists) {
             known.extend(listed.iter().filter(|directory| self.directories.contains(directory)));

@@ -10,7 +10,7 @@ use dfs_proto::msg::meta::{Op, RenameMode};
 use dfs_proto::{InodeId, Name};
 
 use super::LocalTree;
-use crate::machine::private::Touched;
+use crate::machine::delegated::Touched;
 use crate::state::rows::{self, DentryRow, DirIndexRow, InodeRow};
 use crate::state::view::{Change, Fault, Table};
 
@@ -127,7 +127,7 @@ impl LocalTree {
     }
 
     /// Records that a name does not exist, and keeps that until the leader has the step at `position`.
-    pub fn note_absent(&mut self, parent: InodeId, name: &Name, position: u64) -> Result<(), Fault> {
+    pub fn record_absent(&mut self, parent: InodeId, name: &Name, position: u64) -> Result<(), Fault> {
         if !self.partial.contains_key(&parent) || self.entry(parent, name)?.is_some() {
             return Ok(());
         }
@@ -138,11 +138,11 @@ impl LocalTree {
     }
 
     /// Records the names that the step at `position` has removed. The leader still has them.
-    pub fn note_removed(&mut self, op: &Op, position: u64) -> Result<(), Fault> {
+    pub fn record_removed(&mut self, op: &Op, position: u64) -> Result<(), Fault> {
         if self.partial.is_empty() {
             return Ok(());
         }
-        Touched::by_op(op).names.into_iter().try_for_each(|(parent, name)| self.note_absent(parent, name, position))
+        Touched::by_op(op).names.into_iter().try_for_each(|(parent, name)| self.record_absent(parent, name, position))
     }
 
     /// Drops the absent names that the leader knows of. Not while a page is on its way, which may be older.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use dfs_proto::msg::meta::{Op, Step};
 use dfs_proto::{Caller, InodeId, Name, Timestamp};
 
-use crate::machine::private::Touched;
+use crate::machine::delegated::Touched;
 
 /// A step that is still to be sent.
 #[derive(Clone, PartialEq, Debug)]
@@ -39,7 +39,7 @@ pub fn shortened(queue: Vec<Queued>) -> Vec<Queued> {
     let mut left = Left { queue: Vec::new(), passages: BTreeMap::new(), last: None, numbers: 0, position: 0 };
     for (index, queued) in queue.into_iter().enumerate() {
         let passes = match &queued.step.op {
-            Op::Passed { directory, entries, changes } => Some((*directory, *entries, *changes)),
+            Op::Elided { directory, entries, changes } => Some((*directory, *entries, *changes)),
             Op::MakeMasked { parent, .. } if gone.steps.contains(&index) => Some((*parent, 1, 1)),
             Op::Unlink { parent, .. } | Op::Rmdir { parent, .. } if gone.steps.contains(&index) => {
                 Some((*parent, 0, 1))
@@ -60,13 +60,13 @@ pub fn shortened(queue: Vec<Queued>) -> Vec<Queued> {
                 }
             }
             None => {
-                left.tell_before(&queued.step.op);
+                left.report_before(&queued.step.op);
                 left.queue.push(queued);
             }
         }
         left.position = position;
     }
-    left.tell_all();
+    left.report_all();
     left.queue
 }
 
@@ -91,7 +91,7 @@ impl Gone {
                     names.insert((*parent, name), inode);
                     continue;
                 }
-                (Op::Passed { .. }, _) => continue,
+                (Op::Elided { .. }, _) => continue,
                 _ => {}
             }
             if let Op::Unlink { parent, name, hold: None } | Op::Rmdir { parent, name } = &step.op
@@ -142,26 +142,26 @@ impl Passage {
 
 impl Left {
     /// Adds the steps for the elided changes in the directories that `op` may touch.
-    fn tell_before(&mut self, op: &Op) {
+    fn report_before(&mut self, op: &Op) {
         // These may affect a directory that they identify only by its name.
         if matches!(op, Op::Rename { .. } | Op::Rmdir { .. }) {
-            return self.tell_all();
+            return self.report_all();
         }
         let touched = Touched::by_op(op);
         for directory in touched.inodes.into_iter().chain(touched.names.into_iter().map(|(parent, _)| parent)) {
-            self.tell(directory);
+            self.report(directory);
         }
     }
 
-    fn tell_all(&mut self) {
+    fn report_all(&mut self) {
         while let Some(directory) = self.passages.keys().next().copied() {
-            self.tell(directory);
+            self.report(directory);
         }
     }
 
-    fn tell(&mut self, directory: InodeId) {
+    fn report(&mut self, directory: InodeId) {
         if let Some(Passage { first, entries, changes, at }) = self.passages.remove(&directory) {
-            let op = Op::Passed { directory, entries, changes };
+            let op = Op::Elided { directory, entries, changes };
             let numbers = std::mem::take(&mut self.numbers);
             let step = Step { at, caller: Caller::ROOT, inode: self.last.filter(|_| numbers > 0), op };
             self.queue.push(Queued { step, first, position: self.position, numbers });

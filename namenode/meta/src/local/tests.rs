@@ -8,18 +8,18 @@ use dfs_proto::{SetAttr, SetTime, XattrMode, XattrName, XattrValue};
 mod delegated;
 
 use super::*;
-use crate::machine::command::Body;
+use crate::machine::command::Command;
 use crate::state::rows::InodeRow;
 use crate::testing::{Rig, kind_of, name};
 
-fn make_private(parent: InodeId, text: &str) -> Op {
+fn make_delegated_directory(parent: InodeId, text: &str) -> Op {
     make(parent, text, NewNode::Directory)
 }
 
 fn make(parent: InodeId, text: &str, node: NewNode) -> Op {
-    let private = node == NewNode::Directory;
+    let delegated = node == NewNode::Directory;
     let (mode, umask, replication) = (0o777, 0o022, None);
-    Op::MakeMasked { parent, name: name(text), node, mode, umask, exclusive: true, open: None, replication, private }
+    Op::MakeMasked { parent, name: name(text), node, mode, umask, exclusive: true, open: None, replication, delegated }
 }
 
 /// A cluster, a session with a delegated directory in it, and the session's copy.
@@ -36,7 +36,7 @@ struct Pair {
 impl Pair {
     fn new() -> Pair {
         let mut rig = Rig::new();
-        let Ok(OpReply::Made { attr, .. }) = rig.op(make_private(InodeId::ROOT, "top")) else { panic!() };
+        let Ok(OpReply::Made { attr, .. }) = rig.op(make_delegated_directory(InodeId::ROOT, "top")) else { panic!() };
         let mut tree = LocalTree::new(rig.session, 3).unwrap();
         assert!(tree.adopt(InodeId::ROOT, &name("top"), &attr).unwrap());
         let Ok(OpReply::Reserved { first }) = rig.op(Op::Reserve { count: 4096 }) else { panic!() };
@@ -69,12 +69,12 @@ impl Pair {
         let queue = shortened(std::mem::take(&mut self.steps));
         assert!(queue.is_sorted_by_key(|queued| queued.position));
         let steps: Vec<_> = queue.into_iter().map(|queued| queued.step).collect();
-        let passed = steps.iter().map(|step| if let Op::Passed { entries, .. } = step.op { entries } else { 0 });
+        let passed = steps.iter().map(|step| if let Op::Elided { entries, .. } = step.op { entries } else { 0 });
         self.passed += passed.sum::<u32>();
         let caller = std::mem::replace(&mut self.rig.caller, Caller::ROOT);
-        let sent = self.rig.op(Op::Sequence { steps });
+        let sent = self.rig.op(Op::Batch { steps });
         self.rig.caller = caller;
-        assert!(matches!(sent, Ok(OpReply::Sequence { .. })), "{sent:?}");
+        assert!(matches!(sent, Ok(OpReply::Batch { .. })), "{sent:?}");
         // Both sides have used the same numbers, including those of elided inodes.
         let reserved = rows::session_inodes(&self.rig.state, self.rig.session).unwrap();
         let left: u64 = reserved.iter().map(|(_, row)| row.end.0 - row.next.0).sum();
@@ -84,7 +84,7 @@ impl Pair {
     /// Checks that each inode, entry and attribute row of the copy equals the cluster's, and that the copy has all rows
     /// below `top`.
     fn compare(&self) {
-        let private = self.tree.below(self.top).unwrap();
+        let delegated = self.tree.below(self.top).unwrap();
         let mut compared = 0;
         for (table, key, value) in self.tree.view.rows() {
             if !matches!(table, Table::Inodes | Table::Dentries | Table::DirIndex | Table::Xattrs) {
@@ -100,7 +100,7 @@ impl Pair {
             assert_eq!(theirs.as_deref(), Some(value), "{table:?} {key:?}");
             compared += 1;
         }
-        for directory in private {
+        for directory in delegated {
             let theirs = rows::list_dir(&self.rig.state, directory, 0, usize::MAX).unwrap();
             assert_eq!(rows::list_dir(&self.tree.view, directory, 0, usize::MAX).unwrap(), theirs);
             compared += 1;
@@ -142,7 +142,7 @@ fn what_a_session_has_done_by_itself_the_cluster_comes_to_as_well() {
             let text = *dice.pick(names);
             let inode = *dice.pick(&inodes);
             let op = match dice.below(kinds) {
-                0 | 1 => make_private(directory, text),
+                0 | 1 => make_delegated_directory(directory, text),
                 2 | 3 => make(directory, text, NewNode::File),
                 4 => make(directory, text, NewNode::Symlink(b"there".to_vec())),
                 5 => Op::Unlink { parent: directory, name: name(text), hold: None },
@@ -190,7 +190,7 @@ fn what_a_session_has_done_by_itself_the_cluster_comes_to_as_well() {
 }
 
 #[test]
-fn nobody_else_sees_a_private_directory_or_changes_it_until_it_is_shared() {
+fn nobody_else_sees_or_changes_a_delegated_directory_until_it_is_returned() {
     let mut pair = Pair::new();
     let (owner, top) = (pair.rig.session, pair.top);
     pair.rig.open_session();
@@ -198,7 +198,7 @@ fn nobody_else_sees_a_private_directory_or_changes_it_until_it_is_shared() {
     let lookup = Query::Lookup { parent: InodeId::ROOT, name: name("top") };
     let ways = |rig: &Rig, query: &Query| {
         let answer = rig.query(query.clone());
-        query::private_in_answer(&rig.state, other, query, &answer).unwrap()
+        query::delegated_in_answer(&rig.state, other, query, &answer).unwrap()
     };
     let listing = Query::ReadDir { inode: InodeId::ROOT, after: 0, limit: 10, attrs: true };
     for query in [&lookup, &listing, &Query::GetAttr { inode: top }] {
@@ -207,19 +207,19 @@ fn nobody_else_sees_a_private_directory_or_changes_it_until_it_is_shared() {
     let rmdir = Op::Rmdir { parent: InodeId::ROOT, name: name("top") };
     let mut command = pair.rig.client(rmdir, Vec::new());
     let outcome = pair.rig.apply(command.clone());
-    assert_eq!(outcome.unwrap_err().kind, ErrorKind::Private);
+    assert_eq!(outcome.unwrap_err().kind, ErrorKind::Delegated);
 
-    let share = Body::Client {
+    let undelegate = Command::Client {
         id: dfs_proto::RequestId { session: owner, number: 1 << 15 },
         acked_below: 1,
         caller: Caller::ROOT,
-        op: Op::Share { inodes: vec![top, InodeId(999)] },
+        op: Op::Undelegate { inodes: vec![top, InodeId(999)] },
         placement: Vec::new(),
     };
-    pair.rig.apply(share).unwrap();
+    pair.rig.apply(undelegate).unwrap();
     assert_eq!(ways(&pair.rig, &lookup), []);
     // The refusal was not stored, so the same request succeeds now.
-    if let Body::Client { acked_below, .. } = &mut command {
+    if let Command::Client { acked_below, .. } = &mut command {
         *acked_below = 1;
     }
     assert!(pair.rig.apply(command).is_ok());
@@ -230,12 +230,12 @@ fn what_a_session_had_for_itself_is_everybodys_when_it_has_ended() {
     let mut pair = Pair::new();
     let owner = pair.rig.session;
     pair.rig.open_session();
-    pair.rig.apply(Body::ExpireSessions { sessions: vec![owner] }).unwrap();
+    pair.rig.apply(Command::ExpireSessions { sessions: vec![owner] }).unwrap();
     pair.rig.rmdir(InodeId::ROOT, "top").unwrap();
 }
 
 #[test]
-fn a_sequence_is_done_wholly_or_not_at_all_and_only_where_it_may_be() {
+fn a_batch_is_done_wholly_or_not_at_all_and_only_where_it_may_be() {
     let mut pair = Pair::new();
     let top = pair.top;
     pair.made(make(top, "a", NewNode::File));
@@ -247,7 +247,7 @@ fn a_sequence_is_done_wholly_or_not_at_all_and_only_where_it_may_be() {
     let mut odd = pair.steps[0].step.clone();
     odd.op = Op::AllocateChunks { count: 1, replication: 3, avoid: Vec::new() };
     let mut elsewhere = pair.steps[0].step.clone();
-    elsewhere.op = Op::Passed { directory: InodeId::ROOT, entries: 1, changes: 2 };
+    elsewhere.op = Op::Elided { directory: InodeId::ROOT, entries: 1, changes: 2 };
     for (bad, kind) in [
         (foreign, ErrorKind::Forbidden),
         (elsewhere, ErrorKind::Forbidden),
@@ -255,13 +255,13 @@ fn a_sequence_is_done_wholly_or_not_at_all_and_only_where_it_may_be() {
         (odd, ErrorKind::Malformed),
     ] {
         let steps = vec![pair.steps[0].step.clone(), bad];
-        assert_eq!(kind_of(pair.rig.op(Op::Sequence { steps })), Some(kind));
+        assert_eq!(kind_of(pair.rig.op(Op::Batch { steps })), Some(kind));
         assert_eq!(kind_of(pair.rig.lookup(top, "a")), Some(ErrorKind::NotFound));
     }
     pair.send();
     assert!(pair.rig.lookup(top, "a").is_ok());
     // A number is used once.
-    let again = Op::Sequence {
+    let again = Op::Batch {
         steps: vec![Step {
             at: Timestamp::default(),
             caller: Caller::ROOT,
@@ -277,7 +277,7 @@ fn the_files_of_a_directory_are_told_unless_there_are_many() {
     let mut pair = Pair::new();
     let top = pair.top;
     let files = ["a", "b"].map(|text| pair.made(make(top, text, NewNode::File)));
-    pair.made(make_private(top, "folder"));
+    pair.made(make_delegated_directory(top, "folder"));
     assert_eq!(pair.tree.files_in(top, 3).unwrap(), files);
     assert!(pair.tree.files_in(top, 2).unwrap().is_empty());
 }
@@ -286,11 +286,11 @@ fn the_files_of_a_directory_are_told_unless_there_are_many() {
 fn directories_are_out_of_use_where_the_newest_one_is_not_below_them() {
     let mut pair = Pair::new();
     assert_eq!(pair.tree.out_of_use().unwrap(), []);
-    let old = pair.made(make_private(pair.top, "old"));
-    let below = pair.made(make_private(old, "below"));
-    let new = pair.made(make_private(pair.top, "new"));
+    let old = pair.made(make_delegated_directory(pair.top, "old"));
+    let below = pair.made(make_delegated_directory(old, "below"));
+    let new = pair.made(make_delegated_directory(pair.top, "new"));
     assert_eq!(pair.tree.out_of_use().unwrap(), [old, below]);
-    pair.made(make_private(below, "newest"));
+    pair.made(make_delegated_directory(below, "newest"));
     assert_eq!(pair.tree.out_of_use().unwrap(), [new]);
 }
 
@@ -299,7 +299,7 @@ fn what_reaches_outside_is_not_decided_here() {
     let mut pair = Pair::new();
     let top = pair.top;
     let file = pair.made(make(top, "file", NewNode::File));
-    let below = pair.made(make_private(top, "below"));
+    let below = pair.made(make_delegated_directory(top, "below"));
     let outside = InodeId::ROOT;
     let out = |from: &str| Op::Rename {
         from_parent: top,
@@ -327,7 +327,7 @@ fn what_reaches_outside_is_not_decided_here() {
     pair.tree.forget(top).unwrap();
     assert_eq!(pair.tree.route_query(&Query::GetAttr { inode: file }).unwrap(), Routed::There);
     assert_eq!(pair.tree.tops_named(top, &name("below")), [below]);
-    let moved = make_private(below, "deeper");
+    let moved = make_delegated_directory(below, "deeper");
     assert_eq!(pair.tree.route_op(&moved).unwrap(), Routed::Here);
     let deeper = pair.made(moved);
     let Ok(Answer::Page(page)) =
@@ -373,17 +373,17 @@ fn bytes_that_the_namenode_has_committed_are_seen_with_what_was_changed_here() {
 }
 
 #[test]
-fn no_step_touches_what_is_private_to_another_session() {
+fn no_step_touches_what_is_delegated_to_another_session() {
     let mut pair = Pair::new();
     let (owner, top) = (pair.rig.session, pair.top);
     pair.rig.open_session();
     let set = SetAttr { mode: Some(0o700), ..SetAttr::default() };
     let op = Op::SetAttr { inode: top, set, grant: None };
     let steps = vec![Step { at: Timestamp::default(), caller: Caller::ROOT, inode: None, op }];
-    assert_eq!(kind_of(pair.rig.op(Op::Sequence { steps: steps.clone() })), Some(ErrorKind::Forbidden));
+    assert_eq!(kind_of(pair.rig.op(Op::Batch { steps: steps.clone() })), Some(ErrorKind::Forbidden));
     assert_eq!(pair.rig.attr(top).mode, 0o755);
     pair.rig.session = owner;
-    assert_eq!(kind_of(pair.rig.op(Op::Sequence { steps })), None);
+    assert_eq!(kind_of(pair.rig.op(Op::Batch { steps })), None);
     assert_eq!(pair.rig.attr(top).mode, 0o700);
 }
 
@@ -403,7 +403,7 @@ fn numbers_are_reserved_within_a_limit_and_go_with_their_session() {
         pair.rig.op(Op::Reserve { count: RESERVE_MAX / 2 }).unwrap();
         assert_eq!(ranges(&pair), expected);
     }
-    pair.rig.apply(Body::ExpireSessions { sessions: vec![session] }).unwrap();
+    pair.rig.apply(Command::ExpireSessions { sessions: vec![session] }).unwrap();
     assert!(rows::session_inodes(&pair.rig.state, session).unwrap().is_empty());
     // Reserved numbers are never issued again, even if they were not used.
     pair.rig.open_session();
@@ -411,7 +411,7 @@ fn numbers_are_reserved_within_a_limit_and_go_with_their_session() {
 }
 
 #[test]
-fn a_sequence_goes_from_one_range_of_numbers_to_the_next_and_uses_none_twice() {
+fn a_batch_goes_from_one_range_of_numbers_to_the_next_and_uses_none_twice() {
     let mut pair = Pair::new();
     let mut reserve = || match pair.rig.op(Op::Reserve { count: 2 }) {
         Ok(OpReply::Reserved { first }) => [first, InodeId(first.0 + 1)],
@@ -424,7 +424,7 @@ fn a_sequence_goes_from_one_range_of_numbers_to_the_next_and_uses_none_twice() {
             let op = make(top, &format!("{text} {number}"), NewNode::File);
             Step { at: Timestamp::default(), caller: Caller::ROOT, inode: Some(*number), op }
         };
-        kind_of(pair.rig.op(Op::Sequence { steps: numbers.iter().map(step).collect() }))
+        kind_of(pair.rig.op(Op::Batch { steps: numbers.iter().map(step).collect() }))
     };
     assert_eq!(send("new", &numbers[..3]), None);
     assert_eq!(send("used", &numbers[2..3]), Some(ErrorKind::Malformed));

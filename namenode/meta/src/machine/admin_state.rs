@@ -1,15 +1,16 @@
 //! The admin states of a datanode, and the allowed transitions. `CONSISTENCY.md`, section 9.1.
 
-use dfs_proto::msg::admin::Duty;
+use dfs_proto::msg::admin::AdminState;
 use dfs_proto::{ErrorKind, NodeId, WireError};
 
 /// Whether the datanode is meant to end up empty.
-pub fn leaves(duty: &Duty) -> bool {
-    match duty {
-        Duty::Serving | Duty::Maintenance { .. } => false,
-        Duty::Decommissioning { .. } | Duty::Decommissioned { .. } | Duty::Removing { .. } | Duty::Removed { .. } => {
-            true
-        }
+pub fn leaves(admin_state: &AdminState) -> bool {
+    match admin_state {
+        AdminState::Serving | AdminState::Maintenance { .. } => false,
+        AdminState::Decommissioning { .. }
+        | AdminState::Decommissioned { .. }
+        | AdminState::Removing { .. }
+        | AdminState::Removed { .. } => true,
     }
 }
 
@@ -21,33 +22,36 @@ pub fn removed(node: NodeId) -> String {
 }
 
 /// Refuses a transition that skips a state.
-pub fn check_step(node: NodeId, before: Duty, after: Duty) -> Result<(), WireError> {
+pub fn check_step(node: NodeId, before: AdminState, after: AdminState) -> Result<(), WireError> {
     let allowed = match before {
-        Duty::Serving | Duty::Maintenance { .. } => {
+        AdminState::Serving | AdminState::Maintenance { .. } => {
             matches!(
                 after,
-                Duty::Serving | Duty::Maintenance { .. } | Duty::Decommissioning { .. } | Duty::Removing { .. }
+                AdminState::Serving
+                    | AdminState::Maintenance { .. }
+                    | AdminState::Decommissioning { .. }
+                    | AdminState::Removing { .. }
             )
         }
-        Duty::Decommissioning { .. } => {
-            matches!(after, Duty::Serving | Duty::Decommissioned { .. } | Duty::Removing { .. })
+        AdminState::Decommissioning { .. } => {
+            matches!(after, AdminState::Serving | AdminState::Decommissioned { .. } | AdminState::Removing { .. })
         }
-        Duty::Decommissioned { .. } => matches!(after, Duty::Serving | Duty::Removed { .. }),
-        Duty::Removing { .. } => matches!(after, Duty::Serving | Duty::Removed { .. }),
-        Duty::Removed { .. } => false,
+        AdminState::Decommissioned { .. } => matches!(after, AdminState::Serving | AdminState::Removed { .. }),
+        AdminState::Removing { .. } => matches!(after, AdminState::Serving | AdminState::Removed { .. }),
+        AdminState::Removed { .. } => false,
     };
     let message = || format!("node {node} cannot change from \"{}\" to \"{}\"", name(&before), name(&after));
     allowed.then_some(()).ok_or_else(|| WireError::new(ErrorKind::InvalidArgument, message()))
 }
 
 /// The state's name for messages.
-pub fn name(duty: &Duty) -> &'static str {
-    match duty {
-        Duty::Serving => "in service",
-        Duty::Maintenance { .. } => "in maintenance",
-        Duty::Decommissioning { .. } => "being decommissioned",
-        Duty::Decommissioned { .. } => "decommissioned",
-        Duty::Removing { .. } => "being removed",
-        Duty::Removed { .. } => "removed",
+pub fn name(admin_state: &AdminState) -> &'static str {
+    match admin_state {
+        AdminState::Serving => "in service",
+        AdminState::Maintenance { .. } => "in maintenance",
+        AdminState::Decommissioning { .. } => "being decommissioned",
+        AdminState::Decommissioned { .. } => "decommissioned",
+        AdminState::Removing { .. } => "being removed",
+        AdminState::Removed { .. } => "removed",
     }
 }

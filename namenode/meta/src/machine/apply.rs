@@ -5,18 +5,18 @@ use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::tags::Tagged;
 use dfs_proto::{Caller, ErrorKind, InodeId, NodeId, RequestId, SessionId, Timestamp, WireError};
 
-use crate::machine::command::{Applied, Body, Command, Openers, Outcome, Reply};
+use crate::machine::command::{Applied, Command, Openers, Outcome, Reply, StampedCommand};
 use crate::machine::dedup::{self, Request};
+use crate::machine::delegated::{self, Touched};
 use crate::machine::domain::{self, Check};
 use crate::machine::groups::GroupsCommand;
 use crate::machine::ops::make::Make;
 use crate::machine::ops::rename::Rename;
 use crate::machine::ops::{
-    allocate, clone, commit, compact, concat, datanode, fallocate, genesis, journal, keys, lease, link, lock, marked,
-    namenode, note_reads, open, passed, publish, reclaim, recover, release, remove_tree, replica, reserve, revoke,
-    rmdir, rotation, sequence, session, set_attr, share, snapshot, trash, unlink, write_off, xattr,
+    allocate, batch, clone, commit, compact, concat, datanode, elided, fallocate, genesis, journal, keys, lease, link,
+    lock, marked, namenode, open, publish, reclaim, record_reads, recover, release, remove_tree, replica, reserve,
+    revoke, rmdir, rotation, session, set_attr, snapshot, trash, undelegate, unlink, write_off, xattr,
 };
-use crate::machine::private::{self, Touched};
 use crate::machine::scope::Guard;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{
@@ -52,7 +52,7 @@ impl Knowledge<'_> {
 
 /// Applies a batch of commands. Later commands see the effects of earlier ones. A refused command changes nothing. A
 /// fault aborts the batch, and none of it may be written.
-pub fn apply(view: &dyn View, commands: &[Command]) -> Result<Applied, Fault> {
+pub fn apply(view: &dyn View, commands: &[StampedCommand]) -> Result<Applied, Fault> {
     let mut tx = Tx::open(view)?;
     let mut outcomes = Vec::with_capacity(commands.len());
     let mut changed = Vec::with_capacity(commands.len());
@@ -65,25 +65,25 @@ pub fn apply(view: &dyn View, commands: &[Command]) -> Result<Applied, Fault> {
     Ok(Applied { outcomes, changes, events, changed })
 }
 
-fn apply_one(tx: &mut Tx<'_>, command: &Command) -> Result<Outcome, Fault> {
-    let now = command.now;
+fn apply_one(tx: &mut Tx<'_>, stamped: &StampedCommand) -> Result<Outcome, Fault> {
+    let now = stamped.now;
     (tx.now, tx.uid, tx.session, tx.author, tx.requester) = (now, 0, None, None, None);
-    let (body, qualifier) = command.body.unqualified();
-    tx.for_hadoop = matches!(body, Body::Hadoop { .. });
-    transactions::note_command(tx, body)?;
-    match body {
-        Body::Client { id, acked_below, caller, op, placement } => {
+    let (command, qualifier) = stamped.command.unqualified();
+    tx.for_hadoop = matches!(command, Command::Hadoop { .. });
+    transactions::record_command(tx, command)?;
+    match command {
+        Command::Client { id, acked_below, caller, op, placement } => {
             let client = Client { session: id.session, caller, now, knowledge: None, chosen: None, qualifier };
             let outcome = once(tx, *id, *acked_below, commits_data(op), |tx| operate(tx, &client, op, placement))?;
             Ok(outcome.map(Reply::Op))
         }
-        Body::Removal { id, acked_below, caller, op, expected, holders, undecided } => {
+        Command::Removal { id, acked_below, caller, op, expected, holders, undecided } => {
             let knowledge = Some(Knowledge { expected: *expected, holders, undecided: *undecided });
             let client = Client { session: id.session, caller, now, knowledge, chosen: None, qualifier };
             let outcome = once(tx, *id, *acked_below, false, |tx| operate(tx, &client, op, &[]))?;
             Ok(outcome.map(Reply::Op))
         }
-        Body::Hadoop { id, acked_below, caller, op, openers, call } => {
+        Command::Hadoop { id, acked_below, caller, op, openers, call } => {
             let knowledge = openers.as_ref().map(|Openers { expected, holders, undecided }| Knowledge {
                 expected: *expected,
                 holders,
@@ -95,9 +95,9 @@ fn apply_one(tx: &mut Tx<'_>, command: &Command) -> Result<Outcome, Fault> {
             })?;
             Ok(outcome.map(Reply::Op))
         }
-        body => tx.attempt(|tx| {
-            locked::admit_command(tx, body)?;
-            let reply = administer(tx, now, body)?;
+        command => tx.attempt(|tx| {
+            locked::admit_command(tx, command)?;
+            let reply = administer(tx, now, command)?;
             feed::settle(tx)?;
             domain::settle(tx, Check::Never).map(|()| reply)
         }),
@@ -108,13 +108,13 @@ fn commits_data(op: &Op) -> bool {
     matches!(op, Op::Commit { .. } | Op::CommitHashed { .. } | Op::MakeDelegated { .. })
 }
 
-/// Performs a client's request unless it has a stored reply. With `is_told_of_privacy`, a refusal because of a
+/// Performs a client's request unless it has a stored reply. With `reports_delegations`, a refusal because of a
 /// delegation is stored too, since it goes to the client and the same request is not proposed again.
 fn once<'v>(
     tx: &mut Tx<'v>,
     id: RequestId,
     acked_below: u64,
-    is_told_of_privacy: bool,
+    reports_delegations: bool,
     operate: impl FnOnce(&mut Tx<'v>) -> Result<OpReply, Failure>,
 ) -> Result<Result<OpReply, WireError>, Fault> {
     match dedup::admit(tx, id, acked_below)? {
@@ -122,7 +122,7 @@ fn once<'v>(
         Request::New => {
             let outcome = tx.attempt(operate)?;
             // The leader recalls the delegation, and proposes the request again under the same number.
-            let again = |error: &WireError| error.kind == ErrorKind::Private && !is_told_of_privacy;
+            let again = |error: &WireError| error.kind == ErrorKind::Delegated && !reports_delegations;
             if !outcome.as_ref().is_err_and(again) {
                 dedup::remember(tx, id, &outcome)?;
             }
@@ -157,10 +157,10 @@ pub(crate) fn operate(
     }
     let caller = Guard::caller(guard.as_ref(), client.caller);
     let client = &Client { caller: &caller, ..*client };
-    let mut held = private::in_the_way(tx.view(), client.session, &touched)?;
+    let mut held = delegated::in_the_way(tx.view(), client.session, &touched)?;
     held.retain(|(_, holder)| *holder != client.session || !matches!(op, Op::BeginJournal { .. }));
     if let Some((inode, session)) = held.first() {
-        return Err(private::refusal(*inode, *session));
+        return Err(delegated::refusal(*inode, *session));
     }
     if let Some(&Qualifier::Unversioned { bucket }) = client.qualifier {
         buckets::require_unversioned(tx, client, bucket)?;
@@ -197,7 +197,7 @@ pub(crate) fn perform(
     if let (Some(&Qualifier::TrackConflicts(tracking)), Op::SetAttr { inode, .. }) = (client.qualifier, op) {
         return mirror_conflicts::track(tx, client, *inode, tracking);
     }
-    feed::note_writers(tx, client.caller, op);
+    feed::record_writers(tx, client.caller, op);
     locked::admit(tx, client.session, op, client.qualifier)?;
     super::migration::admission::admit(tx, op)?;
     mirror_conflicts::admit(tx, client.session, op)?;
@@ -214,7 +214,7 @@ pub(crate) fn perform(
             exclusive: *exclusive,
             open: *open,
             replication: *replication,
-            private: false,
+            delegated: false,
         }
         .apply(tx, client),
         Op::Link { inode, parent, name } => link::apply(tx, client, *inode, *parent, name),
@@ -247,11 +247,11 @@ pub(crate) fn perform(
             let source = clone::Place { inode: *source, offset: *source_offset };
             clone::apply(tx, client, source, clone::Place { inode: *inode, offset: *offset }, *len)
         }
-        Op::NoteReads { reads } => note_reads::apply(tx, reads),
+        Op::RecordReads { reads } => record_reads::apply(tx, reads),
         Op::Lock { inode, claim } => lock::lock(tx, client, *inode, claim),
         Op::LockFenced { inode, claim } => lock::lock_fenced(tx, client, *inode, claim),
         Op::Unlock { inode, owner, range } => lock::unlock(tx, client, *inode, *owner, *range),
-        Op::MakeMasked { parent, name, node, mode, umask, exclusive, open, replication, private } => Make {
+        Op::MakeMasked { parent, name, node, mode, umask, exclusive, open, replication, delegated } => Make {
             parent: *parent,
             name,
             node,
@@ -260,7 +260,7 @@ pub(crate) fn perform(
             exclusive: *exclusive,
             open: *open,
             replication: *replication,
-            private: *private,
+            delegated: *delegated,
         }
         .apply(tx, client),
         Op::MakeNameless { directory, new } => publish::make_nameless(tx, client, *directory, *new),
@@ -289,111 +289,111 @@ pub(crate) fn perform(
         },
         Op::Open { inode, read, write } => open::apply(tx, client, *inode, *read, *write),
         Op::Reserve { count } => reserve::apply(tx, client, *count),
-        Op::Sequence { steps } => sequence::apply(tx, client, steps),
-        Op::Share { inodes } => share::apply(tx, client, inodes),
+        Op::Batch { steps } => batch::apply(tx, client, steps),
+        Op::Undelegate { inodes } => undelegate::apply(tx, client, inodes),
         Op::Delegate(request) => crate::machine::ops::delegate::apply(tx, client, request),
         Op::MakeDelegated { parent, name, new, read, earlier } => {
             crate::machine::ops::make_delegated::apply(tx, client, (*parent, name), *new, *read, earlier)
         }
         Op::Return { inodes } => crate::machine::ops::delegate::give_back(tx, client, inodes),
-        Op::Passed { directory, entries, changes } => passed::apply(tx, client, *directory, *entries, *changes),
+        Op::Elided { directory, entries, changes } => elided::apply(tx, client, *directory, *entries, *changes),
         Op::BeginJournal { inode, grant: _, chunk } => journal::begin(tx, client, *inode, *chunk),
     }
 }
 
-pub(super) fn administer(tx: &mut Tx<'_>, now: Timestamp, body: &Body) -> Result<Reply, Failure> {
+pub(super) fn administer(tx: &mut Tx<'_>, now: Timestamp, command: &Command) -> Result<Reply, Failure> {
     // A new group has no rules before its genesis.
-    if body.since() > 0 && !matches!(body, Body::Groups(GroupsCommand::Assign(_))) {
-        rules::require(tx, body.since())?;
+    if command.since() > 0 && !matches!(command, Command::Groups(GroupsCommand::Assign(_))) {
+        rules::require(tx, command.since())?;
     }
-    match body {
-        Body::Genesis { cluster, default_replication, min_copies, lease_ms, key } => {
+    match command {
+        Command::Genesis { cluster, default_replication, min_copies, lease_ms, key } => {
             genesis::apply(tx, now, *cluster, *default_replication, *min_copies, *lease_ms, key)
         }
-        Body::OpenSession { description, holder } => session::open(tx, now, description, *holder),
-        Body::ExpireSessions { sessions } => session::expire(tx, sessions),
-        Body::PutDatanode { node, addr } => datanode::put(tx, *node, *addr),
-        Body::AddReplica { chunk, epoch, len, node } => replica::add(tx, *chunk, *epoch, *len, *node),
-        Body::DropReplica { chunk, epoch, node } => replica::drop(tx, *chunk, *epoch, *node),
-        Body::RotateKey { key } => genesis::rotate_key(tx, key),
-        Body::Reclaim { inodes, extents_max } => reclaim::apply(tx, inodes, *extents_max),
-        Body::Holders { changes } => release::change_holders(tx, changes),
-        Body::SetDuty { node, before, after } => datanode::set_duty(tx, *node, *before, *after),
-        Body::AdmitNamenode { node, disk } => namenode::admit(tx, *node, *disk),
-        Body::RetireNamenode { node } => namenode::retire(tx, *node),
-        Body::RevokeKey { client } => revoke::apply(tx, *client),
-        Body::RegisterKey(key) => keys::register(tx, key),
-        Body::PublishCertificate(renewal) => keys::publish(tx, renewal),
-        Body::Rotation(command) => rotation::apply(tx, command),
-        Body::RotateChunkKey { key } => chunk_keys::rotate(tx, now, key),
-        Body::IndexDirectory { directory, names } => parents::index_directory(tx, *directory, names),
-        Body::Domain(command) => domain::apply(tx, command),
-        Body::Recover { survivor, others } => recover::apply(tx, *survivor, others),
-        Body::SetRules(rules) => rules::set(tx, *rules),
-        Body::SetTrash(wanted) => trash::set(tx, now, *wanted),
-        Body::SetSetting { setting, value } => crate::machine::ops::setting::apply(tx, *setting, *value),
-        Body::EmptyTrash { entries } => trash::empty(tx, now, entries),
-        Body::TakeSnapshot { name, mark, late, anyway } => {
+        Command::OpenSession { description, holder } => session::open(tx, now, description, *holder),
+        Command::ExpireSessions { sessions } => session::expire(tx, sessions),
+        Command::PutDatanode { node, addr } => datanode::put(tx, *node, *addr),
+        Command::AddReplica { chunk, epoch, len, node } => replica::add(tx, *chunk, *epoch, *len, *node),
+        Command::DropReplica { chunk, epoch, node } => replica::drop(tx, *chunk, *epoch, *node),
+        Command::RotateKey { key } => genesis::rotate_key(tx, key),
+        Command::Reclaim { inodes, extents_max } => reclaim::apply(tx, inodes, *extents_max),
+        Command::Holders { changes } => release::change_holders(tx, changes),
+        Command::SetAdminState { node, before, after } => datanode::set_admin_state(tx, *node, *before, *after),
+        Command::AdmitNamenode { node, disk } => namenode::admit(tx, *node, *disk),
+        Command::RetireNamenode { node } => namenode::retire(tx, *node),
+        Command::RevokeKey { client } => revoke::apply(tx, *client),
+        Command::RegisterKey(key) => keys::register(tx, key),
+        Command::PublishCertificate(renewal) => keys::publish(tx, renewal),
+        Command::Rotation(command) => rotation::apply(tx, command),
+        Command::RotateChunkKey { key } => chunk_keys::rotate(tx, now, key),
+        Command::IndexDirectory { directory, names } => parents::index_directory(tx, *directory, names),
+        Command::Domain(command) => domain::apply(tx, command),
+        Command::Recover { survivor, others } => recover::apply(tx, *survivor, others),
+        Command::SetRules(rules) => rules::set(tx, *rules),
+        Command::SetTrash(wanted) => trash::set(tx, now, *wanted),
+        Command::SetSetting { setting, value } => crate::machine::ops::setting::apply(tx, *setting, *value),
+        Command::EmptyTrash { entries } => trash::empty(tx, now, entries),
+        Command::TakeSnapshot { name, mark, late, anyway } => {
             let row = SnapshotRow { name: name.clone(), taken: now, mark: *mark, late: *late };
             snapshot::take(tx, &row, *anyway)
         }
-        Body::RemoveSnapshot { name } => snapshot::remove(tx, now, name),
-        Body::ForgetPast { keys, swept } => snapshot::forget(tx, keys, *swept),
-        Body::Prune { top, entries, last } => remove_tree::prune(tx, now, *top, entries, *last),
-        Body::Backup(command) => backup::apply(tx, now, command),
-        Body::CheckState => Ok(Reply::Done),
-        Body::SetBalance(balance) => datanode::set_balance(tx, *balance),
-        Body::SetClass { chunks, class } => crate::machine::classes::set(tx, chunks, class.as_ref()),
-        Body::Classes(command) => crate::machine::classes::apply(tx, command),
-        Body::CutChunk { chunk, epoch, len, replicas } => replica::cut(tx, *chunk, *epoch, *len, replicas),
-        Body::WriteOff { chunk, epoch, replicas } => write_off::write_off(tx, *chunk, *epoch, replicas),
-        Body::BeginCompaction { sources, pieces, nodes } => compact::begin(tx, sources, pieces, nodes),
-        Body::Relocate { chunk, extents } => compact::relocate(tx, *chunk, extents),
-        Body::EndCompaction { chunk } => compact::end(tx, *chunk),
-        Body::SetCoding { chunks, scheme } => crate::machine::stripes::set_coding(tx, chunks, *scheme),
-        Body::Stripe(command) => crate::machine::stripes::apply(tx, command),
-        Body::RollForward { inode, chunk, version, extents, mtime } => {
+        Command::RemoveSnapshot { name } => snapshot::remove(tx, now, name),
+        Command::ForgetPreImages { keys, swept } => snapshot::forget(tx, keys, *swept),
+        Command::Prune { top, entries, last } => remove_tree::prune(tx, now, *top, entries, *last),
+        Command::Backup(command) => backup::apply(tx, now, command),
+        Command::CheckState => Ok(Reply::Done),
+        Command::SetBalance(balance) => datanode::set_balance(tx, *balance),
+        Command::SetClass { chunks, class } => crate::machine::classes::set(tx, chunks, class.as_ref()),
+        Command::Classes(command) => crate::machine::classes::apply(tx, command),
+        Command::CutChunk { chunk, epoch, len, replicas } => replica::cut(tx, *chunk, *epoch, *len, replicas),
+        Command::WriteOff { chunk, epoch, replicas } => write_off::write_off(tx, *chunk, *epoch, replicas),
+        Command::BeginCompaction { sources, pieces, nodes } => compact::begin(tx, sources, pieces, nodes),
+        Command::Relocate { chunk, extents } => compact::relocate(tx, *chunk, extents),
+        Command::EndCompaction { chunk } => compact::end(tx, *chunk),
+        Command::SetCoding { chunks, scheme } => crate::machine::stripes::set_coding(tx, chunks, *scheme),
+        Command::Stripe(command) => crate::machine::stripes::apply(tx, command),
+        Command::RollForward { inode, chunk, version, extents, mtime } => {
             let (inode, chunk, version, mtime) = (*inode, *chunk, *version, *mtime);
             journal::RollForward { inode, chunk, version, extents, mtime }.apply(tx, now)
         }
-        Body::IndexLinks => Ok(super::links::build(tx).map(|()| Reply::Done)?),
-        Body::ChangeSnapshot { key, is_admin, caller, directory, change, flush, call } => {
+        Command::IndexLinks => Ok(super::links::build(tx).map(|()| Reply::Done)?),
+        Command::ChangeSnapshot { key, is_admin, caller, directory, change, flush, call } => {
             history::change_snapshot(tx, (*key, *is_admin), caller, *directory, change, *flush, *call)
                 .map(|()| Reply::Done)
         }
-        Body::TakeScheduled { name, flush } => {
+        Command::TakeScheduled { name, flush } => {
             history::schedules::take_due(tx, None, name, *flush).map(|()| Reply::Done)
         }
-        Body::ExpireSnapshots { directory } => history::schedules::expire(tx, *directory).map(|()| Reply::Done),
-        Body::TrimFeed => Ok(feed::trim(tx).map(|()| Reply::Done)?),
-        Body::DeclareMount { session, is_writable } => {
+        Command::ExpireSnapshots { directory } => history::schedules::expire(tx, *directory).map(|()| Reply::Done),
+        Command::TrimFeed => Ok(feed::trim(tx).map(|()| Reply::Done)?),
+        Command::DeclareMount { session, is_writable } => {
             history::mounts::declare(tx, *session, *is_writable).map(|()| Reply::Done)
         }
-        Body::Groups(command) => super::groups::apply(tx, command),
-        Body::Transaction(command) => transactions::apply(tx, command).map(|()| Reply::Done),
-        Body::Qualified { .. } => Err(Fault("a qualified mutation has another qualifier".into()).into()),
-        Body::ConfirmKeys(keys) => backup::confirmation::apply(tx, keys).map(|()| Reply::Done),
-        Body::NarrowKeys(copy) => backup::confirmation::narrow(tx, copy).map(|()| Reply::Done),
-        Body::Forfeit(session) => Ok(super::ops::expired::forfeit(tx, *session).map(|()| Reply::Done)?),
-        Body::RecountSnapshots => Ok(domain::snapshots::recount(tx).map(|()| Reply::Done)?),
-        Body::RestoreSettings(command) => command.apply(tx).map(|()| Reply::Done),
-        Body::OwnerQuota { directory, change } => {
+        Command::Groups(command) => super::groups::apply(tx, command),
+        Command::Transaction(command) => transactions::apply(tx, command).map(|()| Reply::Done),
+        Command::Qualified { .. } => Err(Fault("a qualified mutation has another qualifier".into()).into()),
+        Command::ConfirmKeys(keys) => backup::confirmation::apply(tx, keys).map(|()| Reply::Done),
+        Command::NarrowKeys(copy) => backup::confirmation::narrow(tx, copy).map(|()| Reply::Done),
+        Command::Forfeit(session) => Ok(super::ops::expired::forfeit(tx, *session).map(|()| Reply::Done)?),
+        Command::RecountSnapshots => Ok(domain::snapshots::recount(tx).map(|()| Reply::Done)?),
+        Command::RestoreSettings(command) => command.apply(tx).map(|()| Reply::Done),
+        Command::OwnerQuota { directory, change } => {
             domain::owner_limits::apply(tx, *directory, *change).map(|()| Reply::Done)
         }
-        Body::Access(command) => command.apply(tx).map(|()| Reply::Done),
-        Body::OpenHistory { key } => Ok(keys::open_history(tx, *key)),
-        Body::ReplaySession(command) => command.apply(tx),
-        Body::RevokeJournal { inode, chunk } => journal::revoke(tx, *inode, *chunk),
-        Body::RateLimit(change) => super::rates::apply(tx, change),
-        Body::Protect(command) => command.apply(tx).map(|()| Reply::Done),
-        Body::TickLocks { to_ms } => history::protection::tick(tx, *to_ms).map(|()| Reply::Done),
-        Body::Migration(command) => super::migration::apply(tx, command).map(|()| Reply::Done),
-        Body::SeparateSecrets(key) => super::secrets::separate(tx, key).map(|()| Reply::Done),
-        Body::Losses(command) => super::losses::apply(tx, command),
-        Body::ContinueTruncation(inode) => set_attr::continue_truncation(tx, *inode).map(|()| Reply::Done),
-        Body::RestoreKeys(command) => Ok(command.apply(tx).map(|()| Reply::Done)?),
-        Body::ResumeCall(call) => hadoop::resume(tx, *call),
-        Body::Client { .. } | Body::Removal { .. } | Body::Hadoop { .. } => {
+        Command::Access(command) => command.apply(tx).map(|()| Reply::Done),
+        Command::OpenHistory { key } => Ok(keys::open_history(tx, *key)),
+        Command::ReplaySession(command) => command.apply(tx),
+        Command::RevokeJournal { inode, chunk } => journal::revoke(tx, *inode, *chunk),
+        Command::RateLimit(change) => super::rates::apply(tx, change),
+        Command::Protect(command) => command.apply(tx).map(|()| Reply::Done),
+        Command::TickLocks { to_ms } => history::protection::tick(tx, *to_ms).map(|()| Reply::Done),
+        Command::Migration(command) => super::migration::apply(tx, command).map(|()| Reply::Done),
+        Command::SeparateSecrets(key) => super::secrets::separate(tx, key).map(|()| Reply::Done),
+        Command::Losses(command) => super::losses::apply(tx, command),
+        Command::ContinueTruncation(inode) => set_attr::continue_truncation(tx, *inode).map(|()| Reply::Done),
+        Command::RestoreKeys(command) => Ok(command.apply(tx).map(|()| Reply::Done)?),
+        Command::ResumeCall(call) => hadoop::resume(tx, *call),
+        Command::Client { .. } | Command::Removal { .. } | Command::Hadoop { .. } => {
             Err(Failure::Fault(Fault("a client request was dispatched as an administrative command".into())))
         }
     }

@@ -9,7 +9,7 @@ use crate::machine::permission::{self, WRITE};
 use crate::machine::reserved::{S3_ACL, S3_VERSIONING, attribute};
 use crate::machine::scope::Guard;
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{past, tree};
+use crate::machine::{pre_images, tree};
 
 /// `Qualifier::Unversioned`. The setting is `null` while a gateway prepares it.
 pub(crate) fn require_unversioned(tx: &Tx<'_>, client: &Client<'_>, bucket: InodeId) -> Result<(), Failure> {
@@ -34,8 +34,8 @@ pub(crate) fn unshare(
         return Err(refuse(ErrorKind::Malformed, "the qualifier applies only to the S3 ACL of a file"));
     }
     Guard::require_reach(tx, client.session, source)?;
-    let wanted = match past::seen(tx.view(), source)? {
-        Some((past, source)) => attribute(&past, source, S3_ACL)?,
+    let wanted = match pre_images::seen(tx.view(), source)? {
+        Some((snapshot_view, source)) => attribute(&snapshot_view, source, S3_ACL)?,
         None => None,
     };
     if attribute(tx.view(), inode, S3_ACL)?.is_none_or(|acl| Some(acl) == wanted) {

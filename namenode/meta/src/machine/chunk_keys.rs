@@ -68,7 +68,7 @@ pub fn rotation_is_due(view: &dyn View, now: Timestamp) -> Result<bool, Fault> {
     Ok(created.is_some_and(|created| now.secs.saturating_sub(created.secs) >= ROTATION_S))
 }
 
-/// `Body::RotateChunkKey`.
+/// `Command::RotateChunkKey`.
 pub(crate) fn rotate(tx: &mut Tx<'_>, now: Timestamp, key: &CapabilityKey) -> Result<Reply, Failure> {
     tx.config()?;
     let before = ChunkKeys::read(tx.view())?;
@@ -86,12 +86,12 @@ mod tests {
     use dfs_proto::msg::meta::{Answer, Query};
 
     use super::*;
-    use crate::machine::command::Body;
+    use crate::machine::command::Command;
     use crate::testing::Rig;
 
     fn rotated(rig: &mut Rig) {
         let number = ChunkKeys::read(&rig.state).unwrap().next_number();
-        rig.apply(Body::RotateChunkKey { key: CapabilityKey { number, secret: [number as u8; 32] } }).unwrap();
+        rig.apply(Command::RotateChunkKey { key: CapabilityKey { number, secret: [number as u8; 32] } }).unwrap();
     }
 
     #[test]

@@ -32,7 +32,7 @@ pub(crate) fn seal(tx: &mut Tx<'_>, chunk: ChunkId, row: ChunkRow, kept: Vec<Nod
         return delete(tx, chunk, &row);
     }
     tx.put(ChunkRow::key(chunk), &row)?;
-    note_attention(tx, chunk, &row)?;
+    record_attention(tx, chunk, &row)?;
     let ChunkRow { epoch, len, replicas, .. } = row;
     tx.event(Event::Sealed { chunk, epoch, len, replicas });
     Ok(())
@@ -60,17 +60,17 @@ pub(crate) fn delete(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) -> Result<
 
 /// Seals the new chunk of a compaction, which all its datanodes have written, under the epoch that they have. The
 /// caller must give it live bytes.
-pub(crate) fn gathered(tx: &mut Tx<'_>, chunk: ChunkId, row: ChunkRow) -> Result<(), Fault> {
+pub(crate) fn compacted(tx: &mut Tx<'_>, chunk: ChunkId, row: ChunkRow) -> Result<(), Fault> {
     let row = ChunkRow { state: ChunkState::Sealed, ..row };
     for node in &row.replicas {
         flip_digest(tx, *node, chunk, &row)?;
     }
     tx.put(ChunkRow::key(chunk), &row)?;
-    note_attention(tx, chunk, &row)
+    record_attention(tx, chunk, &row)
 }
 
 /// Deletes the new chunk of an abandoned compaction. A replica that turns up later is known to be obsolete.
-pub(crate) fn forget_gathering(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) -> Result<(), Fault> {
+pub(crate) fn forget_compaction(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) -> Result<(), Fault> {
     for node in &row.replicas {
         tx.delete(NodeChunkRow::key(*node, chunk));
     }
@@ -109,7 +109,7 @@ pub(crate) fn add_replica(tx: &mut Tx<'_>, chunk: ChunkId, mut row: ChunkRow, no
     tx.put(NodeChunkRow::key(node, chunk), &NodeChunkRow)?;
     flip_digest(tx, node, chunk, &row)?;
     tx.put(ChunkRow::key(chunk), &row)?;
-    note_attention(tx, chunk, &row)
+    record_attention(tx, chunk, &row)
 }
 
 /// Removes a replica from a sealed chunk.
@@ -118,7 +118,7 @@ pub(crate) fn drop_replica(tx: &mut Tx<'_>, chunk: ChunkId, mut row: ChunkRow, n
     tx.delete(NodeChunkRow::key(node, chunk));
     flip_digest(tx, node, chunk, &row)?;
     tx.put(ChunkRow::key(chunk), &row)?;
-    note_attention(tx, chunk, &row)?;
+    record_attention(tx, chunk, &row)?;
     tx.event(Event::ReplicaDropped { chunk, epoch: row.epoch, node });
     Ok(())
 }
@@ -141,11 +141,11 @@ pub(crate) fn rehome(
     }
     classes::forget(tx, chunk)?;
     tx.put(ChunkRow::key(chunk), &row)?;
-    note_attention(tx, chunk, &row)
+    record_attention(tx, chunk, &row)
 }
 
 /// Updates the `Attention` row of a chunk whose replicas or target have changed.
-pub(crate) fn note_attention(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) -> Result<(), Fault> {
+pub(crate) fn record_attention(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) -> Result<(), Fault> {
     let noted = tx.get(&AttentionRow::key(chunk))?.is_some();
     match (row.needs_attention(), noted) {
         (true, false) => tx.put(AttentionRow::key(chunk), &AttentionRow)?,

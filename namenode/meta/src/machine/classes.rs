@@ -34,7 +34,7 @@ pub enum ClassCommand {
     Settle { class: Class, chunks: Vec<(ChunkId, Vec<NodeId>)> },
 }
 
-/// `Body::SetClass`.
+/// `Command::SetClass`.
 pub(crate) fn set(tx: &mut Tx<'_>, chunks: &[ChunkId], class: Option<&Class>) -> Result<Reply, Failure> {
     require_rules(tx)?;
     require_batch(chunks.len())?;
@@ -65,7 +65,7 @@ fn followers(view: &dyn View, chunk: ChunkId) -> Result<Vec<ChunkId>, Fault> {
     Ok(if first_used == Some(chunk) { followers } else { Vec::new() })
 }
 
-/// `Body::Classes`.
+/// `Command::Classes`.
 pub(crate) fn apply(tx: &mut Tx<'_>, command: &ClassCommand) -> Result<Reply, Failure> {
     require_rules(tx)?;
     match command {
@@ -139,7 +139,7 @@ pub(crate) fn make_pending(tx: &mut Tx<'_>, chunk: ChunkId) -> Result<(), Fault>
 }
 
 /// Records that the chunks from now on are created under this rule.
-pub(crate) fn note_rule(tx: &mut Tx<'_>, rule: Rule) -> Result<(), Failure> {
+pub(crate) fn record_rule(tx: &mut Tx<'_>, rule: Rule) -> Result<(), Failure> {
     let RuleHistoryRow(mut history) = RuleHistoryRow::load(tx.view())?;
     if history.last().is_some_and(|(_, last)| *last == rule) {
         return Ok(());
@@ -245,7 +245,7 @@ mod tests {
 
     use super::*;
     use crate::machine::backup::{self, BackupCommand, Restore};
-    use crate::machine::command::Body;
+    use crate::machine::command::Command;
     use crate::testing::{NODES, Rig, kind_of};
 
     fn class(name: &str) -> Class {
@@ -258,12 +258,12 @@ mod tests {
     }
 
     fn set(rig: &mut Rig, chunks: &[ChunkId], name: Option<&str>) {
-        rig.apply(Body::SetClass { chunks: chunks.to_vec(), class: name.map(class) }).unwrap();
+        rig.apply(Command::SetClass { chunks: chunks.to_vec(), class: name.map(class) }).unwrap();
     }
 
     fn settle(rig: &mut Rig, name: &str, chunk: ChunkId, replicas: &[NodeId]) {
         let chunks = vec![(chunk, replicas.to_vec())];
-        rig.apply(Body::Classes(ClassCommand::Settle { class: class(name), chunks })).unwrap();
+        rig.apply(Command::Classes(ClassCommand::Settle { class: class(name), chunks })).unwrap();
     }
 
     fn pending(rig: &Rig, name: &str) -> Vec<ChunkId> {
@@ -283,7 +283,7 @@ mod tests {
         set(&mut rig, &[chunk], Some("ssd"));
         assert!(pending(&rig, "ssd").is_empty());
         let epoch = rows::chunk(&rig.state, chunk).unwrap().unwrap().epoch;
-        rig.apply(Body::AddReplica { chunk, epoch, len: 10, node: NODES[3] }).unwrap();
+        rig.apply(Command::AddReplica { chunk, epoch, len: 10, node: NODES[3] }).unwrap();
         assert_eq!(pending(&rig, "ssd"), [chunk]);
         set(&mut rig, &[chunk], Some("ssd2"));
         assert_eq!((pending(&rig, "ssd"), pending(&rig, "ssd2")), (vec![], vec![chunk]));
@@ -302,7 +302,7 @@ mod tests {
         for (mut rig, is_pending) in [(Rig::under_rules(5), false), (Rig::new(), true)] {
             let chunk = write_settled(&mut rig);
             let epoch = rows::chunk(&rig.state, chunk).unwrap().unwrap().epoch;
-            rig.apply(Body::AddReplica { chunk, epoch, len: 10, node: NODES[0] }).unwrap();
+            rig.apply(Command::AddReplica { chunk, epoch, len: 10, node: NODES[0] }).unwrap();
             assert_eq!(pending(&rig, "ssd").contains(&chunk), is_pending);
         }
     }
@@ -312,14 +312,14 @@ mod tests {
         let mut rig = Rig::new();
         let chunk = write_settled(&mut rig);
         let labels = vec![VolumeLabel { path: "/a".into(), class: class("ssd"), writable: true }];
-        rig.apply(Body::Classes(ClassCommand::Label { node: NODES[0], labels })).unwrap();
-        rig.apply(Body::Backup(BackupCommand::Pin { name: "b".into(), location: "here".into() })).unwrap();
+        rig.apply(Command::Classes(ClassCommand::Label { node: NODES[0], labels })).unwrap();
+        rig.apply(Command::Backup(BackupCommand::Pin { name: "b".into(), location: "here".into() })).unwrap();
         let now = dfs_proto::Timestamp { secs: 1_800_000_000, nanos: 0 };
         let wanted = Restore { name: "b", taken: now, now, namenodes: &[NodeId(1)], secret: [1; 32] };
         let mut restored = Rig::empty();
         restored.state = rig.state.clone();
         restored.state.write(backup::restore(&rig.state, &wanted).unwrap());
-        restored.apply(Body::Classes(ClassCommand::Review { node: NODES[0] })).unwrap();
+        restored.apply(Command::Classes(ClassCommand::Review { node: NODES[0] })).unwrap();
         assert_eq!(pending(&restored, "ssd"), [chunk]);
     }
 
@@ -341,10 +341,10 @@ mod tests {
         let node = NODES[0];
         for (name, review) in [("ssd", None), ("ssd", None), ("hdd", Some(node))] {
             let labels = vec![VolumeLabel { path: "/a".into(), class: class(name), writable: true }];
-            rig.apply(Body::Classes(ClassCommand::Label { node, labels })).unwrap();
+            rig.apply(Command::Classes(ClassCommand::Label { node, labels })).unwrap();
             assert_eq!(rows::node_under_review(&rig.state).unwrap(), review);
         }
-        rig.apply(Body::Classes(ClassCommand::Review { node })).unwrap();
+        rig.apply(Command::Classes(ClassCommand::Review { node })).unwrap();
         assert_eq!((pending(&rig, "ssd"), rows::node_under_review(&rig.state).unwrap()), (vec![chunk], None));
     }
 
@@ -352,7 +352,7 @@ mod tests {
     fn each_chunk_remembers_the_rule_under_which_it_was_created() {
         let mut rig = Rig::new();
         let first = write(&mut rig, "a");
-        rig.apply(Body::SetSetting { setting: Setting::Placement, value: Rule::Rendezvous as u64 }).unwrap();
+        rig.apply(Command::SetSetting { setting: Setting::Placement, value: Rule::Rendezvous as u64 }).unwrap();
         let second = write(&mut rig, "b");
         let history = RuleHistoryRow::load(&rig.state).unwrap();
         assert_eq!([first, second].map(|chunk| history.rule_of(chunk)), [Some(Rule::Weighted), Some(Rule::Rendezvous)]);
@@ -360,7 +360,7 @@ mod tests {
 
     #[test]
     fn classes_are_refused_before_rules_5_and_in_oversized_batches() {
-        let set = |count| Body::SetClass { chunks: vec![ChunkId(1); count], class: Some(class("ssd")) };
+        let set = |count| Command::SetClass { chunks: vec![ChunkId(1); count], class: Some(class("ssd")) };
         assert_eq!(kind_of(Rig::under_rules(4).apply(set(1))), Some(ErrorKind::NotSupported));
         assert_eq!(kind_of(Rig::new().apply(set(BATCH_MAX + 1))), Some(ErrorKind::InvalidArgument));
     }

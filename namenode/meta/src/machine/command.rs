@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use dfs_proto::class::Class;
 use dfs_proto::erasure::Scheme;
-use dfs_proto::msg::admin::{Balance, Duty, Trash};
+use dfs_proto::msg::admin::{AdminState, Balance, Trash};
 use dfs_proto::msg::hadoop::CallAttempt;
 use dfs_proto::msg::history::SnapshotChange;
 use dfs_proto::msg::keys::{KeyInfo, Renewal};
@@ -32,17 +32,17 @@ use crate::state::view::Change;
 /// One command in the log. The leader has put into it everything that `apply` must not look up elsewhere: the time, the
 /// placement and new secrets.
 #[derive(Clone, PartialEq, Serialize, Deserialize, Debug)]
-pub struct Command {
+pub struct StampedCommand {
     /// The leader's clock when it proposed the command. It is the only time that `apply` knows. It supplies the
     /// timestamps and decides what is due, such as whether a removed file is old enough for the trash, or whether a
     /// write lease or a recorded call has expired.
     pub now: Timestamp,
-    pub body: Body,
+    pub command: Command,
 }
 
 #[tagged]
 #[derive(Clone, PartialEq, Debug)]
-pub enum Body {
+pub enum Command {
     // The cluster and its namenodes.
     /// Creates the cluster: its configuration, root directory and first capability key. It succeeds only once.
     Genesis { cluster: ClusterId, default_replication: u8, min_copies: u8, lease_ms: u64, key: CapabilityKey } = 0,
@@ -115,7 +115,7 @@ pub enum Body {
     } = 42,
     /// A client's mutation, whose operation has a qualifier.
     #[since(7)]
-    Qualified { qualifier: Qualifier, body: Box<Body> } = [44, 7, 0],
+    Qualified { qualifier: Qualifier, command: Box<Command> } = [44, 7, 0],
     /// Fences the earlier attempts at a call. Reply: `Op` if one has a recorded reply, and otherwise `Done`.
     ResumeCall(CallAttempt) = 43,
 
@@ -156,7 +156,7 @@ pub enum Body {
     /// Registers a new datanode, or a new address of one.
     PutDatanode { node: NodeId, addr: SocketAddr } = 4,
     /// Changes a datanode's admin state, if that is still the one that the proposer saw.
-    SetDuty { node: NodeId, before: Duty, after: Duty } = 11,
+    SetAdminState { node: NodeId, before: AdminState, after: AdminState } = 11,
     /// Turns balancing on or off, and sets its threshold.
     SetBalance(Balance) = 19,
     /// A copy was completed, verified and synced on `node`. Refused if the chunk has changed since.
@@ -191,15 +191,15 @@ pub enum Body {
 
     // Snapshots, the change feed and backups.
     /// Takes a snapshot of the whole tree. Does nothing if one with this name and mark exists, because the request is
-    /// then a repetition. Refused as `Private` while a file has a journal, unless `anyway` is set. `late` is the number
+    /// then a repetition. Refused as `Delegated` while a file has a journal, unless `anyway` is set. `late` is the number
     /// of clients and files whose latest changes it may lack.
     TakeSnapshot { name: Name, mark: u64, late: u32, anyway: bool } = 26,
-    /// Removes a snapshot. `ForgetPast` later deletes what only this snapshot needed.
+    /// Removes a snapshot. `ForgetPreImages` later deletes what only this snapshot needed.
     RemoveSnapshot { name: Name } = 27,
-    /// Deletes pre-images. `keys` are at most `PAST_FORGOTTEN_MAX` keys of `Table::Past` that no snapshot needs;
+    /// Deletes pre-images. `keys` are at most `PRE_IMAGES_FORGOTTEN_MAX` keys of `Table::PreImages` that no snapshot needs;
     /// missing ones are skipped. `swept` is the number of removed snapshots that are then fully cleaned up. The
     /// proposer must make sure that both are true.
-    ForgetPast { keys: Vec<Vec<u8>>, swept: Option<u64> } = 28,
+    ForgetPreImages { keys: Vec<Vec<u8>>, swept: Option<u64> } = 28,
     /// A client's request. `is_admin` is the role of its key.
     #[since(6)]
     ChangeSnapshot {
@@ -281,7 +281,7 @@ pub enum Body {
     Migration(Box<super::migration::MigrationCommand>) = [44, 7, 17],
 }
 
-/// Which sessions have open the file that may lose its name. The fields are those of `Body::Removal`.
+/// Which sessions have open the file that may lose its name. The fields are those of `Command::Removal`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Openers {
     pub expected: Option<InodeId>,
@@ -307,19 +307,19 @@ pub struct HolderChange {
     pub join: Vec<SessionId>,
 }
 
-impl Body {
+impl Command {
     /// The client's request that this command performs.
     pub fn request(&self) -> Option<RequestId> {
         match self.unqualified().0 {
-            Body::Client { id, .. } | Body::Removal { id, .. } | Body::Hadoop { id, .. } => Some(*id),
+            Command::Client { id, .. } | Command::Removal { id, .. } | Command::Hadoop { id, .. } => Some(*id),
             _ => None,
         }
     }
 
     /// Separates a command from its qualifier.
-    pub(crate) fn unqualified(&self) -> (&Body, Option<&Qualifier>) {
+    pub(crate) fn unqualified(&self) -> (&Command, Option<&Qualifier>) {
         match self {
-            Body::Qualified { qualifier, body } => (body, Some(qualifier)),
+            Command::Qualified { qualifier, command } => (command, Some(qualifier)),
             other => (other, None),
         }
     }

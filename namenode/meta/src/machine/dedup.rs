@@ -90,7 +90,7 @@ fn describe(kind: ErrorKind) -> String {
         ErrorKind::NoLocks => "too many locks",
         ErrorKind::NoAttribute => "no such attribute",
         ErrorKind::TooBig => "the value is too large",
-        ErrorKind::Private => "another session has exclusive access to the file",
+        ErrorKind::Delegated => "another session has exclusive access to the file",
         ErrorKind::TooFewNodes => "too few datanodes are available",
         ErrorKind::ReadOnly => "snapshots are read-only",
         other => return format!("the namenode refused the request ({other:?})"),
@@ -112,16 +112,16 @@ mod tests {
     use dfs_proto::{Caller, InodeId, SessionId};
 
     use super::UNACKED_MAX;
-    use crate::machine::command::{Body, Outcome};
+    use crate::machine::command::{Command, Outcome};
     use crate::machine::{apply, rules};
     use crate::state::rows::{self, ReplyRow};
     use crate::state::view::{Change, Table};
     use crate::testing::{Rig, kind_of, mkdir};
     use dfs_proto::{ErrorKind, WireError};
 
-    fn client(rig: &Rig, number: u64, acked_below: u64, op: Op) -> Body {
+    fn client(rig: &Rig, number: u64, acked_below: u64, op: Op) -> Command {
         let id = dfs_proto::RequestId { session: rig.session, number };
-        Body::Client { id, acked_below, caller: Caller::ROOT, op, placement: Vec::new() }
+        Command::Client { id, acked_below, caller: Caller::ROOT, op, placement: Vec::new() }
     }
 
     fn error(outcome: Outcome) -> Option<ErrorKind> {
@@ -142,8 +142,8 @@ mod tests {
     #[test]
     fn a_retry_in_the_same_batch_is_answered_too() {
         let mut rig = Rig::new();
-        let body = client(&rig, 1, 1, mkdir(InodeId::ROOT, "a"));
-        let outcomes = rig.apply_batch(vec![body.clone(), body]);
+        let command = client(&rig, 1, 1, mkdir(InodeId::ROOT, "a"));
+        let outcomes = rig.apply_batch(vec![command.clone(), command]);
         assert!(outcomes[0].is_ok());
         assert_eq!(outcomes[0], outcomes[1]);
     }
@@ -183,7 +183,7 @@ mod tests {
         assert_ne!(old, new.state);
         assert!(!rules::state_is_comparable(&old).unwrap());
 
-        let outcomes = new.apply_batch(vec![make, Body::SetRules(3)]);
+        let outcomes = new.apply_batch(vec![make, Command::SetRules(3)]);
         let applied = apply(&old, &new.log[new.log.len() - 2..]).unwrap();
         old.write(applied.changes);
         assert_eq!(applied.outcomes, outcomes);
@@ -229,7 +229,7 @@ mod tests {
         let early = rig.apply(client(&rig, 3, 4, mkdir(InodeId::ROOT, "a")));
         assert_eq!(error(early), Some(ErrorKind::Malformed));
         let mut foreign = client(&rig, 1, 1, mkdir(InodeId::ROOT, "a"));
-        if let Body::Client { id, .. } = &mut foreign {
+        if let Command::Client { id, .. } = &mut foreign {
             id.session = SessionId(77);
         }
         assert_eq!(error(rig.apply(foreign)), Some(ErrorKind::SessionExpired));

@@ -10,7 +10,7 @@ use dfs_proto::{ErrorKind, FileKind, InodeId, SessionId, WireError};
 use crate::machine::history::snapshottable;
 use crate::machine::ops::lease;
 use crate::machine::scope::{self, delegable};
-use crate::machine::{current_versions, junctions, locked, private, removal, rules};
+use crate::machine::{current_versions, delegated, junctions, locked, removal, rules};
 use crate::state::rows::{self, Content, DirIndexRow, InodeRow};
 use crate::state::view::{Fault, View};
 
@@ -60,7 +60,7 @@ pub fn select(
     };
     let directory = request.directory;
     let row = match request.held {
-        true => rows::inode(view, directory)?.filter(|row| row.private() == Some(session)).map(|row| (row, 0)),
+        true => rows::inode(view, directory)?.filter(|row| row.delegated_to() == Some(session)).map(|row| (row, 0)),
         false => available_directory(view, scope, directory)?,
     };
     let is_detached = removal::lies_in(view, directory, &rows::removals(view)?)?;
@@ -101,7 +101,7 @@ fn subdirectories(page: &DelegatedDirectory, wanted: impl Fn(u64) -> bool) -> Ve
 
 /// Whether the directory has a quota or a policy of its own.
 pub(crate) fn is_domain(view: &dyn View, directory: InodeId) -> Result<bool, Fault> {
-    Ok(rows::governed(view)?.is_some() && rows::owners::active_domain(view, directory)?.is_some())
+    Ok(rows::quota_domains(view)?.is_some() && rows::owners::active_domain(view, directory)?.is_some())
 }
 
 /// The row of a directory that can be delegated, and the size of its extended attributes. The namenodes add names to the
@@ -112,7 +112,7 @@ fn available_directory(
     directory: InodeId,
 ) -> Result<Option<(InodeRow, usize)>, Fault> {
     let Some(row) = rows::inode(view, directory)? else { return Ok(None) };
-    let Content::Directory { parent, private, .. } = row.content else { return Ok(None) };
+    let Content::Directory { parent, delegated_to, .. } = row.content else { return Ok(None) };
     let is_excluded = match rules::hold(view, 6)? {
         true => rows::snapshots_row(view)?.is_some_and(|row| row.directory == directory),
         false => directory == InodeId::ROOT || is_domain(view, directory)?,
@@ -126,7 +126,7 @@ fn available_directory(
     {
         return Ok(None);
     }
-    if let Some(owner) = private
+    if let Some(owner) = delegated_to
         && rows::session(view, owner)?.is_some()
     {
         return Ok(None);
@@ -224,7 +224,7 @@ impl Selection<'_> {
             || current_versions::uploaded_key(self.view, inode)?.is_some()
             || lease::excludes(self.view, self.session, inode)?
             || rows::delegation(self.view, inode)?.is_some()
-            || private::held_by_another(self.view, self.session, inode)?.is_some()
+            || delegated::held_by_another(self.view, self.session, inode)?.is_some()
         {
             return Ok(None);
         }

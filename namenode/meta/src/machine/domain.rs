@@ -20,7 +20,7 @@ mod tests;
 pub mod trashed;
 
 use dfs_proto::msg::junctions::JunctionId;
-use dfs_proto::msg::policy::{GOVERNED_MAX, Policy, Quota};
+use dfs_proto::msg::policy::{Policy, QUOTA_DOMAINS_MAX, Quota};
 use dfs_proto::{ChunkId, ErrorKind, FileKind, InodeId, Name};
 use serde::{Deserialize, Serialize};
 
@@ -33,9 +33,9 @@ pub(crate) use self::restricted::{Move, admit_journal, admit_move};
 use crate::machine::command::Reply;
 use crate::machine::lifecycle::{self, Reviewed};
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{junctions, private, removal, rules, tree};
+use crate::machine::{delegated, junctions, removal, rules, tree};
 use crate::state::rows::owners::is_active;
-use crate::state::rows::{self, DomainRow, GovernedRow};
+use crate::state::rows::{self, DomainRow, QuotaDomainsRow};
 use crate::state::view::{Fault, Table, View};
 
 /// Entries and extents that one command visits. All other commands wait meanwhile.
@@ -145,18 +145,18 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &DomainCommand) -> Result<Reply, F
     Ok(Reply::Done)
 }
 
-fn enable(tx: &mut Tx<'_>) -> Result<GovernedRow, Fault> {
-    if let Some(row) = rows::governed(tx.view())? {
+fn enable(tx: &mut Tx<'_>) -> Result<QuotaDomainsRow, Fault> {
+    if let Some(row) = rows::quota_domains(tx.view())? {
         return Ok(row);
     }
-    let row = GovernedRow { since: tx.now, first_session: tx.totals.next_session, domains: 0, walks: 0 };
-    tx.put(GovernedRow::key(), &row)?;
-    tx.governed = true;
+    let row = QuotaDomainsRow { since: tx.now, first_session: tx.totals.next_session, domains: 0, walks: 0 };
+    tx.put(QuotaDomainsRow::key(), &row)?;
+    tx.has_domains = true;
     Ok(row)
 }
 
 fn change(tx: &mut Tx<'_>, directory: InodeId, edit: impl FnOnce(&mut DomainRow)) -> Result<(), Failure> {
-    require_governable(tx.view(), directory)?;
+    require_can_be_domain(tx.view(), directory)?;
     let mut new = rows::domain(tx.view(), directory)?.unwrap_or_default();
     let was_active = new.is_active();
     let mut target = rows::junctions::target(tx.view(), directory)?;
@@ -188,7 +188,7 @@ fn reconfigure<'v>(
     edit: impl FnOnce(&mut Tx<'v>, &mut DomainRow) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
     // A client learns that a directory is a domain only with its delegation.
-    private::require_shared(tx.view(), directory)?;
+    delegated::require_undelegated(tx.view(), directory)?;
     let mut row = rows::domain(tx.view(), directory)?.unwrap_or_default();
     let (was_active, old_quota) = (is_active(tx.view(), directory, &row)?, row.quota);
     settings::save(tx, directory)?;
@@ -196,14 +196,14 @@ fn reconfigure<'v>(
     if tx.has_transactions && (row.quota.is_set() || rows::owners::counts_owners(tx.view(), directory)?) {
         junctions::require_countable(tx.view(), directory)?;
     }
-    let mut governed = enable(tx)?;
-    governed.domains =
-        governed.domains.saturating_sub(was_active.into()) + u32::from(is_active(tx.view(), directory, &row)?);
-    if governed.domains > GOVERNED_MAX {
-        let message = format!("at most {GOVERNED_MAX} directories can have a quota or a policy");
+    let mut quota_domain = enable(tx)?;
+    quota_domain.domains =
+        quota_domain.domains.saturating_sub(was_active.into()) + u32::from(is_active(tx.view(), directory, &row)?);
+    if quota_domain.domains > QUOTA_DOMAINS_MAX {
+        let message = format!("at most {QUOTA_DOMAINS_MAX} directories can have a quota or a policy");
         return Err(refuse(ErrorKind::TooBig, message));
     }
-    tx.put(GovernedRow::key(), &governed)?;
+    tx.put(QuotaDomainsRow::key(), &quota_domain)?;
     trashed::allow_for_limit(tx, directory, &row, old_quota)?;
     tx.put(DomainRow::key(directory), &DomainRow { overdraft: None, ..row })?;
     let mut update = Update::default();
@@ -213,11 +213,11 @@ fn reconfigure<'v>(
 }
 
 /// Whether the directory can have a quota or a policy.
-pub fn check_governable(view: &dyn View, directory: InodeId) -> Result<Result<(), dfs_proto::WireError>, Fault> {
-    crate::machine::tx::settle(require_governable(view, directory))
+pub fn check_can_be_domain(view: &dyn View, directory: InodeId) -> Result<Result<(), dfs_proto::WireError>, Fault> {
+    crate::machine::tx::settle(require_can_be_domain(view, directory))
 }
 
-fn require_governable(view: &dyn View, directory: InodeId) -> Result<(), Failure> {
+fn require_can_be_domain(view: &dyn View, directory: InodeId) -> Result<(), Failure> {
     if directory.snapshot().is_some() || rows::snapshots_row(view)?.is_some_and(|row| row.directory == directory) {
         return Err(refuse(ErrorKind::ReadOnly, "snapshots are read-only"));
     }

@@ -5,7 +5,7 @@
 use dfs_proto::msg::meta::{FileCommit, LockClaim, LockOwner, Op, RenameMode};
 use dfs_proto::{InodeId, Name};
 
-use crate::machine::command::Body;
+use crate::machine::command::Command;
 
 /// A name in a directory.
 pub type Entry<'a> = (InodeId, &'a Name);
@@ -118,7 +118,7 @@ impl<'a> Effects<'a> {
             Op::BeginJournal { inode, .. } => about("begin journal", inode),
             Op::Open { inode, write, .. } => Effects { is_for_readers: !write, ..about("open", inode) },
             Op::Release { .. } => Effects { is_for_readers: true, ..named("release") },
-            Op::NoteReads { .. } => Effects { is_for_readers: true, ..named("update access times") },
+            Op::RecordReads { .. } => Effects { is_for_readers: true, ..named("update access times") },
             Op::Lock { inode, claim } | Op::LockFenced { inode, claim } => {
                 Effects { locks: Some((*inode, *claim)), is_for_readers: true, ..about("lock", inode) }
             }
@@ -130,10 +130,10 @@ impl<'a> Effects<'a> {
             Op::Lease { inode, .. } => about("change lease", inode),
             Op::RenewLeases { .. } => named("renew leases"),
             Op::Reserve { .. } => Effects { grows: true, ..named("reserve inodes") },
-            Op::Sequence { .. } => named("sequence"),
-            Op::Passed { directory, .. } => about("passed", directory),
+            Op::Batch { .. } => named("sequence"),
+            Op::Elided { directory, .. } => about("passed", directory),
             Op::Delegate(request) => Effects { grows: true, ..about("delegate", &request.directory) },
-            Op::Share { inodes } => returning("share", inodes),
+            Op::Undelegate { inodes } => returning("share", inodes),
             Op::Return { inodes } => returning("return delegations", inodes),
             Op::CloseSession => Effects { is_for_readers: true, closes_session: true, ..named("close session") },
         }
@@ -147,8 +147,10 @@ impl<'a> Effects<'a> {
 
 /// The directories in which a command changes nothing but entries. If such an entry leads to a directory, the command also
 /// writes that directory's row.
-pub fn changed_parents(body: &Body) -> Vec<InodeId> {
-    let (Body::Client { op, .. } | Body::Removal { op, .. } | Body::Hadoop { op, .. }) = body.unqualified().0 else {
+pub fn changed_parents(command: &Command) -> Vec<InodeId> {
+    let (Command::Client { op, .. } | Command::Removal { op, .. } | Command::Hadoop { op, .. }) =
+        command.unqualified().0
+    else {
         return Vec::new();
     };
     let effects = Effects::of(op);
@@ -156,8 +158,8 @@ pub fn changed_parents(body: &Body) -> Vec<InodeId> {
 }
 
 /// The file on which a command asks for a lock or for the lock delegation.
-pub fn locked_file(body: &Body) -> Option<InodeId> {
-    let (Body::Client { op, .. } | Body::Hadoop { op, .. }) = body.unqualified().0 else { return None };
+pub fn locked_file(command: &Command) -> Option<InodeId> {
+    let (Command::Client { op, .. } | Command::Hadoop { op, .. }) = command.unqualified().0 else { return None };
     Effects::of(op).locks.map(|(file, _)| file)
 }
 
@@ -174,7 +176,7 @@ mod tests {
         let unlink = Op::Unlink { parent: InodeId::ROOT, name: Name::new("file").unwrap(), hold: None };
         assert!(!Effects::of(&unlink).grows);
         let step = Step { at: Timestamp::default(), caller: Caller::ROOT, inode: None, op: unlink };
-        assert!(!Effects::of(&Op::Sequence { steps: vec![step] }).grows);
+        assert!(!Effects::of(&Op::Batch { steps: vec![step] }).grows);
     }
 
     #[test]

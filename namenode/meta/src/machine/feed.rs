@@ -73,7 +73,7 @@ pub(crate) fn begin_generation(tx: &mut Tx<'_>) -> Result<(), Fault> {
 }
 
 /// A row is about to be written or deleted.
-pub(crate) fn note_row(tx: &mut Tx<'_>, table: Table, key: &[u8]) -> Result<(), Fault> {
+pub(crate) fn record_row(tx: &mut Tx<'_>, table: Table, key: &[u8]) -> Result<(), Fault> {
     if tx.has_feed && matches!(table, Table::Inodes | Table::Xattrs) {
         let inode = rows::owner(table, key)?;
         let note = match table {
@@ -85,7 +85,7 @@ pub(crate) fn note_row(tx: &mut Tx<'_>, table: Table, key: &[u8]) -> Result<(), 
     Ok(())
 }
 
-pub(crate) fn note_writers(tx: &mut Tx<'_>, caller: &Caller, op: &Op) {
+pub(crate) fn record_writers(tx: &mut Tx<'_>, caller: &Caller, op: &Op) {
     if !tx.has_feed {
         return;
     }
@@ -100,7 +100,7 @@ pub(crate) fn note_writers(tx: &mut Tx<'_>, caller: &Caller, op: &Op) {
         files.into_iter().enumerate().map(|(position, file)| (file, blame::writer(caller, position))).collect();
 }
 
-pub(crate) fn note_name(
+pub(crate) fn record_name(
     tx: &mut Tx<'_>,
     note: fn(Named) -> Note,
     (parent, name): (InodeId, &Name),

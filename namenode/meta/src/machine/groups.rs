@@ -6,7 +6,7 @@ use dfs_proto::msg::groups::{GROUP_INODES, GROUPS_MAX, GroupEntry, GroupId};
 use dfs_proto::{ErrorKind, InodeId, NodeId, WireError};
 use serde::{Deserialize, Serialize};
 
-use crate::machine::command::{Body, Reply};
+use crate::machine::command::{Command, Reply};
 use crate::machine::history::protection;
 use crate::machine::rules;
 use crate::machine::tx::{Failure, Tx, refuse, settle};
@@ -33,9 +33,9 @@ pub enum GroupsCommand {
     Remove { group: u8, is_lost: bool },
 }
 
-impl From<GroupsCommand> for Body {
-    fn from(command: GroupsCommand) -> Body {
-        Body::Groups(command)
+impl From<GroupsCommand> for Command {
+    fn from(command: GroupsCommand) -> Command {
+        Command::Groups(command)
     }
 }
 

@@ -5,7 +5,7 @@ use dfs_proto::ErrorKind;
 use dfs_proto::msg::hadoop::{CallAttempt, Part};
 use dfs_proto::msg::meta::{Op, OpReply};
 
-use crate::machine::command::{Body, Openers, Reply};
+use crate::machine::command::{Command, Openers, Reply};
 use crate::machine::rules;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows::{CallQueueRow, CallRow, QueuedCallRow};
@@ -18,15 +18,20 @@ const CALLS_MAX: u64 = if cfg!(test) { 8 } else { 1_000_000 };
 /// For each new call. More than one, so that the table shrinks after a burst.
 const EVICTED_MAX: usize = 4;
 
-/// The `Body::Hadoop` that makes the change of a client's command. Any other command stays as it is.
-pub fn for_hadoop(body: Body, call: Option<CallAttempt>) -> Body {
-    match body {
-        Body::Client { id, acked_below, caller, op, placement: _ } => {
-            Body::Hadoop { id, acked_below, caller, op, openers: None, call }
+/// The `Command::Hadoop` that makes the change of a client's command. Any other command stays as it is.
+pub fn for_hadoop(command: Command, call: Option<CallAttempt>) -> Command {
+    match command {
+        Command::Client { id, acked_below, caller, op, placement: _ } => {
+            Command::Hadoop { id, acked_below, caller, op, openers: None, call }
         }
-        Body::Removal { id, acked_below, caller, op, expected, holders, undecided } => {
-            Body::Hadoop { id, acked_below, caller, op, openers: Some(Openers { expected, holders, undecided }), call }
-        }
+        Command::Removal { id, acked_below, caller, op, expected, holders, undecided } => Command::Hadoop {
+            id,
+            acked_below,
+            caller,
+            op,
+            openers: Some(Openers { expected, holders, undecided }),
+            call,
+        },
         other => other,
     }
 }
@@ -65,7 +70,7 @@ pub(crate) fn record<'v>(
     Ok(reply)
 }
 
-/// `Body::ResumeCall`.
+/// `Command::ResumeCall`.
 pub(crate) fn resume(tx: &mut Tx<'_>, call: CallAttempt) -> Result<Reply, Failure> {
     let earlier = require_latest(tx, call)?;
     let (is_new, reply) = (earlier.is_none(), earlier.and_then(|row| row.reply));

@@ -22,14 +22,14 @@ use crate::machine::{domain, hadoop, links, permission, reserved, scope, tree};
 use crate::state::rows::history::{Creator, RootRow};
 use crate::state::rows::{self, KeyStartRow};
 
-/// How the flush before a snapshot ended. The fields are those of `Body::TakeSnapshot`.
+/// How the flush before a snapshot ended. The fields are those of `Command::TakeSnapshot`.
 #[derive(Clone, Copy, PartialEq, Serialize, Deserialize, Debug, Default)]
 pub struct Flush {
     pub late: u32,
     pub anyway: bool,
 }
 
-/// `Body::ChangeSnapshot`.
+/// `Command::ChangeSnapshot`.
 pub(crate) fn change_snapshot(
     tx: &mut Tx<'_>,
     (key, is_admin): (NodeId, bool),

@@ -10,8 +10,8 @@ use dfs_proto::msg::meta::{Op, RenameMode};
 use dfs_proto::msg::policy::Policy;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 
+use crate::machine::delegated::Touched;
 use crate::machine::domain::Pending;
-use crate::machine::private::Touched;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{links, removal, tree};
 use crate::state::rows::junctions::{is_stub, target};
@@ -97,7 +97,7 @@ fn directory_named(view: &dyn View, parent: InodeId, name: &Name) -> Result<Opti
 /// Refuses to move a junction below a quota. A client never makes such a move under a delegation.
 pub(crate) fn admit_move(tx: &Tx<'_>, op: &Op) -> Result<(), Failure> {
     let Op::Rename { from_parent, from_name, to_parent, to_name, mode, .. } = op else { return Ok(()) };
-    if !tx.has_transactions || !tx.governed || from_parent == to_parent {
+    if !tx.has_transactions || !tx.has_domains || from_parent == to_parent {
         return Ok(());
     }
     let back = (*mode == RenameMode::Exchange).then_some((to_parent, to_name, from_parent));
@@ -138,7 +138,7 @@ pub(crate) fn policy_at(view: &dyn View, directory: InodeId) -> Result<Policy, F
 /// Stores a new stub or target under a free name.
 fn insert(tx: &mut Tx<'_>, (parent, name): (InodeId, &Name), inode: InodeId, row: &InodeRow) -> Result<(), Fault> {
     tx.totals.counts.directories += 1;
-    if tx.governed {
+    if tx.has_domains {
         tx.pending.push(Pending::Created { inode, parent });
     }
     tx.put(InodeRow::key(inode), row)?;

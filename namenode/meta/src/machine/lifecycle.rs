@@ -266,5 +266,5 @@ pub fn is_encoded_without_policy(view: &dyn View, chunk: ChunkId) -> Result<bool
         return Ok(false);
     }
     let Some(inode) = rows::chunk_files_from(view, chunk, InodeId(0), 1)?.pop() else { return Ok(false) };
-    Ok(rows::governed(view)?.is_some() && !rows::member(view, inode)?.policy.is_set())
+    Ok(rows::quota_domains(view)?.is_some() && !rows::member(view, inode)?.policy.is_set())
 }

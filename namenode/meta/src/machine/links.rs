@@ -23,7 +23,7 @@ pub(crate) fn add(tx: &mut Tx<'_>, parent: InodeId, entry: &DentryRow) -> Result
 }
 
 pub(crate) fn remove(tx: &mut Tx<'_>, parent: InodeId, entry: &DentryRow) -> Result<(), Fault> {
-    if tx.governed {
+    if tx.has_domains {
         tx.pending.push(super::domain::Pending::Unnamed(entry.inode));
     }
     match tx.has_links && entry.inode.snapshot().is_none() {
@@ -41,7 +41,7 @@ pub(crate) fn build(tx: &mut Tx<'_>) -> Result<(), Fault> {
     };
     let page = rows::links::entries_from(tx.view(), from, PAGE + 1)?;
     for (position, inode) in page.iter().take(PAGE).filter(|(_, inode)| inode.snapshot().is_none()) {
-        tx.put_unnoted(LinkRow::key(*inode, *position), &LinkRow)?;
+        tx.put_without_pre_image(LinkRow::key(*inode, *position), &LinkRow)?;
     }
     let complete = LinkIndexRow::Complete(SnapshotId(tx.snapshots.map_or(0, |row| row.last.0) + 1));
     tx.has_links = true;

@@ -9,7 +9,7 @@ use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::xattr::ACCESS_ACL;
 use dfs_proto::{ErrorKind, InodeId, Name, SessionId, SetAttr, XattrName, XattrValue};
 
-use crate::machine::command::Body;
+use crate::machine::command::Command;
 use crate::machine::domain::redirect::QuotaRedirect;
 use crate::machine::links;
 use crate::machine::ops::lease;
@@ -146,10 +146,10 @@ pub(super) fn check_targets(op: &Op, check: impl Fn(Target<'_>) -> Result<(), Fa
         // These create a file.
         Op::MakeNameless { .. } | Op::MakeLeased { replace: false, .. } => Ok(()),
         // A pinned directory is not empty, each step is admitted in its turn, and a protected file is not delegated.
-        Op::Rmdir { .. } | Op::Sequence { .. } | Op::Delegate(_) => Ok(()),
+        Op::Rmdir { .. } | Op::Batch { .. } | Op::Delegate(_) => Ok(()),
         // These change access times, advisory locks, and what a session holds.
         Op::Lease { change: LeaseChange::Release { .. } | LeaseChange::Recover, .. }
-        | Op::NoteReads { .. }
+        | Op::RecordReads { .. }
         | Op::Lock { .. }
         | Op::LockFenced { .. }
         | Op::Unlock { .. }
@@ -157,92 +157,92 @@ pub(super) fn check_targets(op: &Op, check: impl Fn(Target<'_>) -> Result<(), Fa
         | Op::Release { .. }
         | Op::AllocateChunks { .. }
         | Op::Reserve { .. }
-        | Op::Share { .. }
+        | Op::Undelegate { .. }
         | Op::Return { .. }
-        | Op::Passed { .. }
+        | Op::Elided { .. }
         | Op::CloseSession => Ok(()),
     }
 }
 
 /// Precedes every command that is not a client's operation.
-pub(crate) fn admit_command(tx: &Tx<'_>, body: &Body) -> Result<(), Failure> {
-    let written = match body {
-        Body::RollForward { inode, .. } => Some(*inode),
-        Body::ContinueTruncation(inode) => Some(*inode),
+pub(crate) fn admit_command(tx: &Tx<'_>, command: &Command) -> Result<(), Failure> {
+    let written = match command {
+        Command::RollForward { inode, .. } => Some(*inode),
+        Command::ContinueTruncation(inode) => Some(*inode),
         // Their operations pass `admit`.
-        Body::Qualified { .. } | Body::ReplaySession(_) => None,
+        Command::Qualified { .. } | Command::ReplaySession(_) => None,
         // It refuses a tree with a protected file.
-        Body::Migration(_) => None,
+        Command::Migration(_) => None,
         // These set and end the protections.
-        Body::Protect(_) | Body::TickLocks { .. } => None,
+        Command::Protect(_) | Command::TickLocks { .. } => None,
         // These change neither the content nor the name of a file.
-        Body::RecountSnapshots
-        | Body::RestoreSettings(_)
-        | Body::OpenHistory { .. }
-        | Body::Access(_)
-        | Body::SeparateSecrets(_)
-        | Body::Losses(_)
-        | Body::RestoreKeys(_)
-        | Body::OwnerQuota { .. }
-        | Body::Groups(_)
-        | Body::Transaction(_)
-        | Body::ConfirmKeys(_)
-        | Body::NarrowKeys(_)
-        | Body::Forfeit(_)
-        | Body::RateLimit(_)
-        | Body::RevokeJournal { .. } => None,
+        Command::RecountSnapshots
+        | Command::RestoreSettings(_)
+        | Command::OpenHistory { .. }
+        | Command::Access(_)
+        | Command::SeparateSecrets(_)
+        | Command::Losses(_)
+        | Command::RestoreKeys(_)
+        | Command::OwnerQuota { .. }
+        | Command::Groups(_)
+        | Command::Transaction(_)
+        | Command::ConfirmKeys(_)
+        | Command::NarrowKeys(_)
+        | Command::Forfeit(_)
+        | Command::RateLimit(_)
+        | Command::RevokeJournal { .. } => None,
         // Their operations pass `admit`.
-        Body::Client { .. } | Body::Removal { .. } | Body::Hadoop { .. } => None,
+        Command::Client { .. } | Command::Removal { .. } | Command::Hadoop { .. } => None,
         // These reach only files without a name, in the trash or in a detached tree. A protected file is never there.
-        Body::Reclaim { .. }
-        | Body::Holders { .. }
-        | Body::EmptyTrash { .. }
-        | Body::Prune { .. }
-        | Body::ExpireSessions { .. }
-        | Body::Recover { .. } => None,
+        Command::Reclaim { .. }
+        | Command::Holders { .. }
+        | Command::EmptyTrash { .. }
+        | Command::Prune { .. }
+        | Command::ExpireSessions { .. }
+        | Command::Recover { .. } => None,
         // These move or encode the same bytes. `protection` keeps their redundancy.
-        Body::AddReplica { .. }
-        | Body::DropReplica { .. }
-        | Body::BeginCompaction { .. }
-        | Body::Relocate { .. }
-        | Body::EndCompaction { .. }
-        | Body::SetCoding { .. }
-        | Body::Stripe(_)
-        | Body::SetClass { .. }
-        | Body::Classes(_)
-        | Body::Domain(_)
-        | Body::SetDuty { .. }
-        | Body::RevokeKey { .. } => None,
+        Command::AddReplica { .. }
+        | Command::DropReplica { .. }
+        | Command::BeginCompaction { .. }
+        | Command::Relocate { .. }
+        | Command::EndCompaction { .. }
+        | Command::SetCoding { .. }
+        | Command::Stripe(_)
+        | Command::SetClass { .. }
+        | Command::Classes(_)
+        | Command::Domain(_)
+        | Command::SetAdminState { .. }
+        | Command::RevokeKey { .. } => None,
         // These record that no disk has the bytes any more.
-        Body::CutChunk { .. } | Body::WriteOff { .. } => None,
+        Command::CutChunk { .. } | Command::WriteOff { .. } => None,
         // These change no file.
-        Body::IndexLinks
-        | Body::ChangeSnapshot { .. }
-        | Body::TakeScheduled { .. }
-        | Body::ExpireSnapshots { .. }
-        | Body::TrimFeed
-        | Body::DeclareMount { .. }
-        | Body::Genesis { .. }
-        | Body::OpenSession { .. }
-        | Body::PutDatanode { .. }
-        | Body::RotateKey { .. }
-        | Body::AdmitNamenode { .. }
-        | Body::RetireNamenode { .. }
-        | Body::CheckState
-        | Body::SetBalance(_)
-        | Body::SetRules(_)
-        | Body::SetTrash(_)
-        | Body::TakeSnapshot { .. }
-        | Body::RemoveSnapshot { .. }
-        | Body::ForgetPast { .. }
-        | Body::SetSetting { .. }
-        | Body::RegisterKey(_)
-        | Body::PublishCertificate(_)
-        | Body::RotateChunkKey { .. }
-        | Body::IndexDirectory { .. }
-        | Body::Backup(_)
-        | Body::ResumeCall(_)
-        | Body::Rotation(_) => None,
+        Command::IndexLinks
+        | Command::ChangeSnapshot { .. }
+        | Command::TakeScheduled { .. }
+        | Command::ExpireSnapshots { .. }
+        | Command::TrimFeed
+        | Command::DeclareMount { .. }
+        | Command::Genesis { .. }
+        | Command::OpenSession { .. }
+        | Command::PutDatanode { .. }
+        | Command::RotateKey { .. }
+        | Command::AdmitNamenode { .. }
+        | Command::RetireNamenode { .. }
+        | Command::CheckState
+        | Command::SetBalance(_)
+        | Command::SetRules(_)
+        | Command::SetTrash(_)
+        | Command::TakeSnapshot { .. }
+        | Command::RemoveSnapshot { .. }
+        | Command::ForgetPreImages { .. }
+        | Command::SetSetting { .. }
+        | Command::RegisterKey(_)
+        | Command::PublishCertificate(_)
+        | Command::RotateChunkKey { .. }
+        | Command::IndexDirectory { .. }
+        | Command::Backup(_)
+        | Command::ResumeCall(_)
+        | Command::Rotation(_) => None,
     };
     written.map_or(Ok(()), |file| require_unlocked(tx.view(), file))
 }

@@ -105,7 +105,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &LossCommand) -> Result<Reply, Fai
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::command::Body;
+    use crate::machine::command::Command;
     use crate::testing::Rig;
 
     fn of(holder: u64, session: u64) -> MountSession {
@@ -116,7 +116,7 @@ mod tests {
     fn a_row_warns_until_its_mount_settles_it_or_an_administrator_has_seen_it() {
         let mut rig = Rig::new();
         let mut warnings = |command| {
-            rig.apply(Body::Losses(command)).unwrap();
+            rig.apply(Command::Losses(command)).unwrap();
             let list = losses(&rig.state).unwrap();
             list.iter().filter(|(_, row)| row.warns()).map(|(session, _)| session.0).collect::<Vec<_>>()
         };

@@ -11,13 +11,13 @@ use dfs_proto::{Caller, ErrorKind, InodeId, SessionId, SnapshotId};
 use serde::{Deserialize, Serialize};
 
 use crate::machine::apply::Client;
-use crate::machine::command::Body;
+use crate::machine::command::Command;
 use crate::machine::domain::{self, Check};
 use crate::machine::history::places::joined;
 use crate::machine::ops::remove_tree;
 use crate::machine::ops::rename::Rename;
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{feed, links, private, removal, rules, tree};
+use crate::machine::{delegated, feed, links, removal, rules, tree};
 use crate::state::rows::migration::{Migration, MigrationsRow, MountRootRow, MovedRow, Phase, migrations};
 use crate::state::rows::{self, InodeRow, KeyRow};
 use crate::state::view::{Fault, View};
@@ -40,9 +40,9 @@ pub enum MigrationCommand {
     RecordCopies { top: InodeId, pairs: Vec<(InodeId, InodeId)> },
 }
 
-impl From<MigrationCommand> for Body {
-    fn from(command: MigrationCommand) -> Body {
-        Body::Migration(Box::new(command))
+impl From<MigrationCommand> for Command {
+    fn from(command: MigrationCommand) -> Command {
+        Command::Migration(Box::new(command))
     }
 }
 
@@ -122,7 +122,7 @@ fn switch(tx: &mut Tx<'_>, Switch { top, junction, bindings, .. }: &Switch) -> R
         return Err(refuse(ErrorKind::NotFound, "the tree or its copy was removed"));
     };
     for directory in [top, to.0, from.0] {
-        private::require_shared(tx.view(), directory)?;
+        delegated::require_undelegated(tx.view(), directory)?;
     }
     // A sticky directory checks the stub's owner.
     let row = InodeRow { uid: tree::existing(tx.view(), top)?.uid, ..tree::existing(tx.view(), stub)? };
@@ -140,7 +140,7 @@ fn switch(tx: &mut Tx<'_>, Switch { top, junction, bindings, .. }: &Switch) -> R
         tx.put(MovedRow::key(binding.directory), &MovedRow(*copy))?;
         // Writing the row invalidates the caches of the mounts that begin here.
         if let Some(row) = rows::inode(tx.view(), binding.directory)? {
-            tx.put_unnoted(InodeRow::key(binding.directory), &row)?;
+            tx.put_without_pre_image(InodeRow::key(binding.directory), &row)?;
         }
         for id in &binding.keys {
             let Some(mut key) = rows::key_info(tx.view(), *id)? else { continue };

@@ -104,7 +104,7 @@ pub(crate) fn index_name(tx: &mut Tx<'_>, directory: InodeId, name: &Name) -> Re
     }
 }
 
-/// `Body::IndexDirectory`.
+/// `Command::IndexDirectory`.
 pub(crate) fn index_directory(tx: &mut Tx<'_>, directory: InodeId, names: &[Name]) -> Result<Reply, Failure> {
     let Some(IndexedRow { through }) = begin(tx, directory)? else { return Ok(Reply::Done) };
     for name in names.iter().take(READDIR_PAGE_MAX as usize) {

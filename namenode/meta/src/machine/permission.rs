@@ -178,7 +178,7 @@ mod tests {
 
     fn row(mode: u16, uid: u32, gid: u32, directory: bool) -> InodeRow {
         let content = match directory {
-            true => Content::Directory { parent: InodeId::ROOT, next_cookie: 3, private: None },
+            true => Content::Directory { parent: InodeId::ROOT, next_cookie: 3, delegated_to: None },
             false => Content::File { size_bytes: 0, mapped_bytes: 0, replication: 3 },
         };
         let at = Timestamp::default();

@@ -5,12 +5,12 @@ use std::collections::VecDeque;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name, SessionId};
 
 use crate::machine::command::Pruned;
-use crate::machine::private::{self, Touched};
+use crate::machine::delegated::{self, Touched};
 use crate::machine::tx::{Failure, refuse};
 use crate::state::rows::{self, Content, DirIndexRow, RECLAIM_QUEUE, RemovalRow};
 use crate::state::view::{Fault, View};
 
-/// The most entries in one `Body::Prune`. All other commands wait while it is applied.
+/// The most entries in one `Command::Prune`. All other commands wait while it is applied.
 pub const STEP_MAX: usize = if cfg!(test) { 4 } else { 512 };
 
 /// Entries that a pass keeps in memory for each level of the tree.
@@ -72,17 +72,17 @@ impl Pass {
     }
 }
 
-/// The delegations that keep `Body::Prune` from removing these entries.
+/// The delegations that keep `Command::Prune` from removing these entries.
 pub fn delegations(view: &dyn View, top: InodeId, entries: &[Pruned]) -> Result<Vec<(InodeId, SessionId)>, Fault> {
     let names = entries.iter().map(|entry| (entry.parent, &entry.name)).collect();
-    private::in_the_way(view, RECLAIM_QUEUE, &Touched { inodes: vec![top], names, ..Touched::default() })
+    delegated::in_the_way(view, RECLAIM_QUEUE, &Touched { inodes: vec![top], names, ..Touched::default() })
 }
 
-/// The delegations that keep `Body::Prune` from giving the tree a name again.
+/// The delegations that keep `Command::Prune` from giving the tree a name again.
 pub fn delegations_above(view: &dyn View, top: InodeId) -> Result<Vec<(InodeId, SessionId)>, Fault> {
     let parents = rows::get(view, &RemovalRow::key(top))?.map(|row| [row.parent, row.key_root]);
     let inodes = parents.into_iter().flatten().chain([InodeId::ROOT]).collect();
-    private::in_the_way(view, RECLAIM_QUEUE, &Touched { inodes, ..Touched::default() })
+    delegated::in_the_way(view, RECLAIM_QUEUE, &Touched { inodes, ..Touched::default() })
 }
 
 /// Refuses a request for a directory in a detached tree, as if the directory had been removed already.

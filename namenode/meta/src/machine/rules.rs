@@ -2,7 +2,7 @@
 //!
 //! Namenodes apply the same log entry at different times. One that restarts with a newer program may still have to
 //! apply entries that the others applied with the older program. A change of behaviour therefore begins with a log
-//! entry, `Body::SetRules`, and not with the program. See CONSISTENCY.md, section 11.4.
+//! entry, `Command::SetRules`, and not with the program. See CONSISTENCY.md, section 11.4.
 
 use dfs_proto::release::PREVIOUS_RULES;
 use dfs_proto::{ErrorKind, codec};
@@ -103,24 +103,25 @@ pub(crate) fn set(tx: &mut Tx<'_>, rules: u32) -> Result<Reply, Failure> {
 mod tests {
     use super::*;
     use crate::machine::apply;
-    use crate::machine::command::{Body, Command};
+    use crate::machine::command::{Command, StampedCommand};
     use crate::testing::Rig;
 
     #[test]
     fn the_store_can_tell_which_rules_a_batch_puts_in_force() {
         let rig = Rig::under_rules(PREVIOUS);
-        let changes = |body| apply(&rig.state, &[Command { now: Default::default(), body }]).unwrap().changes;
-        assert_eq!(set_by(&changes(Body::SetRules(NEWEST))), Some(NEWEST));
-        assert_eq!(set_by(&changes(Body::SetRules(PREVIOUS))), None);
+        let changes =
+            |command| apply(&rig.state, &[StampedCommand { now: Default::default(), command }]).unwrap().changes;
+        assert_eq!(set_by(&changes(Command::SetRules(NEWEST))), Some(NEWEST));
+        assert_eq!(set_by(&changes(Command::SetRules(PREVIOUS))), None);
     }
 
     #[test]
     fn rules_are_never_taken_back_and_unknown_ones_stop_the_namenode() {
         let mut rig = Rig::new();
         assert_eq!(rows::rules(&rig.state).unwrap(), NEWEST);
-        rig.apply(Body::SetRules(0)).unwrap();
+        rig.apply(Command::SetRules(0)).unwrap();
         assert_eq!(rows::rules(&rig.state).unwrap(), NEWEST);
-        let unknown = rig.command(Body::SetRules(NEWEST + 1));
+        let unknown = rig.command(Command::SetRules(NEWEST + 1));
         assert!(apply(&rig.state, &[unknown]).is_err());
     }
 }

@@ -22,7 +22,7 @@ use dfs_proto::{Caller, ErrorKind, FileKind, Grant, InodeId, Name, NodeId, Sessi
 
 pub(crate) use self::ancestors::root_of;
 use self::needs::Needs;
-use crate::machine::private::Touched;
+use crate::machine::delegated::Touched;
 use crate::machine::tx::{Failure, Tx, refuse, settle};
 use crate::machine::{parents, rules};
 use crate::state::rows::{self, IndexedRow, ParentRow};

@@ -1,7 +1,7 @@
 //! The secrets that only namenodes know. They sign grants, and the capabilities and stripe tickets of restricted keys.
 //! See CONSISTENCY.md, "Secrets of the namenodes".
 
-use dfs_proto::msg::admin::Duty;
+use dfs_proto::msg::admin::AdminState;
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::{CapabilityKey, ErrorKind, NodeId, SessionId};
 
@@ -44,7 +44,7 @@ fn count_revoked_namenodes(view: &dyn View) -> Result<u64, Fault> {
     Ok(namenodes.iter().filter(|row| revoked.binary_search(&row.node).is_ok()).count() as u64)
 }
 
-/// `Body::SeparateSecrets`.
+/// `Command::SeparateSecrets`.
 pub(crate) fn separate(tx: &mut Tx<'_>, grant_key: &CapabilityKey) -> Result<(), Failure> {
     match rows::get(tx.view(), &SeparationRow::key())? {
         None if is_due(tx.view())? => separate_from_datanodes(tx, grant_key),
@@ -107,7 +107,7 @@ fn for_datanodes(number: u32, secret: &[u8; 32]) -> CapabilityKey {
     CapabilityKey { number, secret: blake3::derive_key("dfs capability secret 1", secret) }
 }
 
-pub(crate) fn note_revocation(tx: &mut Tx<'_>, id: NodeId) -> Result<(), Failure> {
+pub(crate) fn record_revocation(tx: &mut Tx<'_>, id: NodeId) -> Result<(), Failure> {
     let Some(row) = rows::get(tx.view(), &SeparationRow::key())? else { return Ok(()) };
     if is_datanode(tx.view(), id)? {
         tx.put(SeparationRow::key(), &SeparationRow { has_revoked_node: true, ..row })?;
@@ -117,7 +117,7 @@ pub(crate) fn note_revocation(tx: &mut Tx<'_>, id: NodeId) -> Result<(), Failure
 
 /// Includes removed datanodes.
 fn is_datanode(view: &dyn View, id: NodeId) -> Result<bool, Fault> {
-    Ok(rows::datanode(view, id)?.is_some() || matches!(rows::duty(view, id)?, Duty::Removed { .. }))
+    Ok(rows::datanode(view, id)?.is_some() || matches!(rows::admin_state(view, id)?, AdminState::Removed { .. }))
 }
 
 /// The IDs that belong to present or former datanodes, or to present or former namenodes of this group.
@@ -171,14 +171,14 @@ mod tests {
     use dfs_proto::msg::keys::{KeyInfo, RESTRICTED_IDS, Scope};
 
     use super::*;
-    use crate::machine::command::Body;
+    use crate::machine::command::Command;
     use crate::testing::{NODES, Rig};
 
     const TENANT: NodeId = NodeId(RESTRICTED_IDS.start);
 
     fn open(rig: &mut Rig) -> SessionId {
         let session = rows::totals(&rig.state).unwrap().next_session;
-        rig.apply(Body::OpenSession { description: String::new(), holder: TENANT }).unwrap();
+        rig.apply(Command::OpenSession { description: String::new(), holder: TENANT }).unwrap();
         session
     }
 
@@ -188,14 +188,14 @@ mod tests {
         let (name, subtree_path) = ("tenant".into(), String::new());
         let info =
             KeyInfo { id: TENANT, name, role: Role::Client, scope, subtree_path, expires: None, temporary: false };
-        rig.apply(Body::RegisterKey(info)).unwrap();
+        rig.apply(Command::RegisterKey(info)).unwrap();
         rig
     }
 
     /// Returns whether a new secret was due.
     fn separate_if_due(rig: &mut Rig, byte: u8) -> bool {
         let Some(key) = due_separation(&rig.state, || [byte; 32]).unwrap() else { return false };
-        rig.apply(Body::SeparateSecrets(key)).unwrap();
+        rig.apply(Command::SeparateSecrets(key)).unwrap();
         true
     }
 
@@ -212,11 +212,11 @@ mod tests {
         for number in [4, 5] {
             let (known, issued) = (rig.keys().pop().unwrap(), restricted_secrets(&rig));
             let node = NodeId(number.into());
-            rig.apply(Body::RetireNamenode { node }).unwrap();
+            rig.apply(Command::RetireNamenode { node }).unwrap();
             assert!(!separate_if_due(&mut rig, 0));
-            rig.apply(Body::RevokeKey { client: node }).unwrap();
+            rig.apply(Command::RevokeKey { client: node }).unwrap();
             assert_eq!(due_separation(&rig.state, || [0; 32]).unwrap().is_some(), number == 5);
-            rig.apply(Body::SetRules(REPLACEMENT_RULES)).unwrap();
+            rig.apply(Command::SetRules(REPLACEMENT_RULES)).unwrap();
             assert!(separate_if_due(&mut rig, number) && !separate_if_due(&mut rig, 0));
 
             let newest = CapabilityKey { number: known.number + 1, secret: [number; 32] };
@@ -236,9 +236,9 @@ mod tests {
         let mut rig = with_tenant(7);
         let (earlier, known) = (open(&mut rig), rig.keys().remove(0));
         assert_eq!(due_separation(&rig.state, || [8; 32]).unwrap(), None);
-        rig.apply(Body::SetRules(8)).unwrap();
+        rig.apply(Command::SetRules(8)).unwrap();
         let key = due_separation(&rig.state, || [8; 32]).unwrap().unwrap();
-        rig.apply(Body::SeparateSecrets(key)).unwrap();
+        rig.apply(Command::SeparateSecrets(key)).unwrap();
 
         let shared = ChunkKeys::read(&rig.state).unwrap().accepted(rig.now());
         assert!(shared.iter().all(|key| key.secret != [8; 32]));
@@ -248,7 +248,7 @@ mod tests {
         let sessions = [rig.session, earlier, open(&mut rig)];
         let accepted = |rig: &Rig| sessions.map(|session| grant_keys(&rig.state, session).unwrap().contains(&known));
         assert_eq!(accepted(&rig), [true, true, false]);
-        rig.apply(Body::RevokeKey { client: NODES[0] }).unwrap();
+        rig.apply(Command::RevokeKey { client: NODES[0] }).unwrap();
         assert_eq!(accepted(&rig), [true, false, false]);
     }
 }

@@ -20,7 +20,7 @@ use crate::state::rows::{self, ChunkRow, StripeList, StripeRow};
 use crate::state::spread::Place;
 use crate::state::view::{Fault, View};
 
-/// The most chunks in one `Body::SetCoding`.
+/// The most chunks in one `Command::SetCoding`.
 pub const SET_CODING_MAX: usize = 1024;
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]

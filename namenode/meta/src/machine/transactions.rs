@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use self::outcomes::Outcomes;
 use crate::machine::apply::administer;
-use crate::machine::command::Body;
+use crate::machine::command::Command;
 use crate::machine::history::{Flush, schedules};
 use crate::machine::junctions::spans::Span;
 use crate::machine::junctions::stubs::JunctionChange;
@@ -58,7 +58,7 @@ pub enum Decision {
     },
     Snapshot {
         span: Span,
-        command: Box<Body>,
+        command: Box<Command>,
     },
     Backup,
     /// From rules 8 on, it replaces `Junction`, so that the change feed records the key.
@@ -70,9 +70,9 @@ pub enum Decision {
     },
 }
 
-impl From<TransactionCommand> for Body {
-    fn from(command: TransactionCommand) -> Body {
-        Body::Transaction(Box::new(command))
+impl From<TransactionCommand> for Command {
+    fn from(command: TransactionCommand) -> Command {
+        Command::Transaction(Box::new(command))
     }
 }
 
@@ -144,13 +144,13 @@ pub(crate) fn overtaken() -> Failure {
 }
 
 /// Whether a command stores what a client has done.
-pub fn is_client_change(body: &Body) -> bool {
-    body.request().is_some() || matches!(body, Body::RollForward { .. } | Body::ReplaySession(_))
+pub fn is_client_change(command: &Command) -> bool {
+    command.request().is_some() || matches!(command, Command::RollForward { .. } | Command::ReplaySession(_))
 }
 
 /// Precedes every command. A client's change is never refused; it ends the pause, and so aborts the transaction.
-pub(crate) fn note_command(tx: &mut Tx<'_>, body: &Body) -> Result<(), Fault> {
-    if tx.may_be_paused && is_client_change(body) {
+pub(crate) fn record_command(tx: &mut Tx<'_>, command: &Command) -> Result<(), Fault> {
+    if tx.may_be_paused && is_client_change(command) {
         tx.may_be_paused = false;
         if let Some(row) = transactions(tx.view())?.filter(|row| row.paused.is_some()) {
             tx.put(TransactionsRow::key(), &TransactionsRow { paused: None, ..row })?;

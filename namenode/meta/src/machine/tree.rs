@@ -7,7 +7,7 @@ use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, SessionId, Timestamp};
 use crate::machine::apply::Client;
 use crate::machine::ops::{lease, reclaim};
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{feed, links, parents, past, version_times};
+use crate::machine::{feed, links, parents, pre_images, version_times};
 use crate::state::rows::{self, Content, DentryRow, DirIndexRow, InodeRow, RECLAIM_QUEUE, UNDECIDED};
 use crate::state::view::{Fault, View};
 
@@ -35,7 +35,7 @@ pub(crate) fn entry(view: &dyn View, parent: InodeId, name: &Name) -> Result<Den
 
 /// The inode of an entry. A missing one is a fault.
 pub(crate) fn named_inode(view: &dyn View, entry: &DentryRow) -> Result<InodeRow, Failure> {
-    past::within(view, entry.inode, |view, inode| Ok(rows::inode(view, inode)?))?
+    pre_images::within(view, entry.inode, |view, inode| Ok(rows::inode(view, inode)?))?
         .ok_or_else(|| Fault(format!("a directory entry refers to inode {}, which does not exist", entry.inode)).into())
 }
 
@@ -183,13 +183,13 @@ pub(crate) fn existing(view: &dyn View, inode: InodeId) -> Result<InodeRow, Faul
 }
 
 fn unlinked(tx: &mut Tx<'_>, parent: InodeId, name: &Name, entry: &DentryRow) -> Result<(), Fault> {
-    feed::note_name(tx, feed::Note::Unlinked, (parent, name), entry)?;
+    feed::record_name(tx, feed::Note::Unlinked, (parent, name), entry)?;
     links::remove(tx, parent, entry)?;
     parents::unlinked(tx, parent, name, entry)
 }
 
 fn put_entry(tx: &mut Tx<'_>, parent: InodeId, name: &Name, entry: DentryRow) -> Result<(), Fault> {
-    feed::note_name(tx, feed::Note::Linked, (parent, name), &entry)?;
+    feed::record_name(tx, feed::Note::Linked, (parent, name), &entry)?;
     links::add(tx, parent, &entry)?;
     parents::linked(tx, parent, name, &entry)?;
     tx.put(DentryRow::key(parent, name), &entry)?;
@@ -205,11 +205,11 @@ fn change_directory(
     change: impl FnOnce(&mut InodeRow, &mut u64),
 ) -> Result<(), Fault> {
     let mut row = existing(tx.view(), directory)?;
-    let Content::Directory { parent, mut next_cookie, private } = row.content else {
+    let Content::Directory { parent, mut next_cookie, delegated_to } = row.content else {
         return Err(Fault(format!("inode {directory} has entries but is not a directory")));
     };
     change(&mut row, &mut next_cookie);
-    row.content = Content::Directory { parent, next_cookie, private };
+    row.content = Content::Directory { parent, next_cookie, delegated_to };
     row.mtime = now;
     row.ctime = now;
     row.version += 1;

@@ -8,9 +8,9 @@ use dfs_proto::{ErrorKind, InodeId, NodeId, SessionId, SnapshotId, Timestamp, Wi
 use crate::machine::command::Event;
 use crate::machine::domain::Pending;
 use crate::machine::feed;
-use crate::machine::past::{self, Named};
+use crate::machine::pre_images::{self, Named};
 use crate::state::rows::links::LinkIndexRow;
-use crate::state::rows::{self, Config, InodeRow, Key, PastRow, Row, ScopedRow, SnapshotsRow, Totals, TrashRow};
+use crate::state::rows::{self, Config, InodeRow, Key, PreImageRow, Row, ScopedRow, SnapshotsRow, Totals, TrashRow};
 use crate::state::view::{Change, Fault, Mark, Overlay, Table, View};
 
 /// Why a command failed.
@@ -50,8 +50,8 @@ pub struct Tx<'v> {
     /// Whether the cluster has ever had a restricted key.
     pub scoped: bool,
     /// Whether the cluster has ever had a quota or a policy.
-    pub governed: bool,
-    /// What `domain::settle` has yet to handle. Empty unless `governed`.
+    pub has_domains: bool,
+    /// What `domain::settle` has yet to handle. Empty unless `has_domains`.
     pub(crate) pending: Vec<Pending>,
     /// Whether commands maintain the link index.
     pub has_links: bool,
@@ -116,7 +116,7 @@ impl<'v> Tx<'v> {
             totals,
             snapshots,
             scoped: rows::get(view, &ScopedRow::key())?.is_some(),
-            governed: rows::governed(view)?.is_some(),
+            has_domains: rows::quota_domains(view)?.is_some(),
             pending: Vec::new(),
             has_links: rows::get(view, &LinkIndexRow::key())?.is_some(),
             has_feed: feed::is_on(view)?,
@@ -148,66 +148,66 @@ impl<'v> Tx<'v> {
     }
 
     pub fn put<R: Row>(&mut self, key: Key<R>, row: &R) -> Result<(), Fault> {
-        self.note_past(&key)?;
-        feed::note_row(self, R::TABLE, key.bytes())?;
-        self.put_unnoted(key, row)
+        self.record_pre_image(&key)?;
+        feed::record_row(self, R::TABLE, key.bytes())?;
+        self.put_without_pre_image(key, row)
     }
 
     /// As `put`, but saves no pre-image, so snapshots see the new value. Use it only if the new value means the same as
     /// the old one.
-    pub fn put_unnoted<R: Row>(&mut self, key: Key<R>, row: &R) -> Result<(), Fault> {
+    pub fn put_without_pre_image<R: Row>(&mut self, key: Key<R>, row: &R) -> Result<(), Fault> {
         let value = rows::encode(row)?;
-        self.note_pending(&key, false);
+        self.record_pending(&key, false);
         self.rows.put(R::TABLE, key.into_bytes(), value);
         Ok(())
     }
 
     /// Deletes a row of a table that snapshots do not cover.
     pub fn delete<R: Row>(&mut self, key: Key<R>) {
-        const { assert!(R::TABLE.past_code().is_none(), "`remove` notes for snapshots what it was") };
-        self.note_pending(&key, true);
+        const { assert!(R::TABLE.pre_image_code().is_none(), "`remove` notes for snapshots what it was") };
+        self.record_pending(&key, true);
         self.rows.delete(R::TABLE, key.into_bytes());
     }
 
     /// Deletes a row of the tree.
     pub fn remove<R: Row>(&mut self, key: Key<R>) -> Result<(), Fault> {
-        self.note_past(&key)?;
-        feed::note_row(self, R::TABLE, key.bytes())?;
+        self.record_pre_image(&key)?;
+        feed::record_row(self, R::TABLE, key.bytes())?;
         // A row that was created after the last snapshot and is removed again needs no record of its absence.
-        if let Some(row) = self.snapshots.filter(|row| row.newest == row.last && R::TABLE.past_code().is_some()) {
-            let past = PastRow::key(R::TABLE, key.bytes(), row.last);
-            if self.get(&past)? == Some(PastRow(None)) {
-                past::index::remove(self, past.bytes())?;
-                self.delete(past);
+        if let Some(row) = self.snapshots.filter(|row| row.newest == row.last && R::TABLE.pre_image_code().is_some()) {
+            let pre_image = PreImageRow::key(R::TABLE, key.bytes(), row.last);
+            if self.get(&pre_image)? == Some(PreImageRow(None)) {
+                pre_images::index::remove(self, pre_image.bytes())?;
+                self.delete(pre_image);
             }
         }
-        self.note_pending(&key, true);
+        self.record_pending(&key, true);
         self.rows.delete(R::TABLE, key.into_bytes());
         Ok(())
     }
 
-    fn note_pending<R: Row>(&mut self, key: &Key<R>, is_removed: bool) {
-        if self.governed {
+    fn record_pending<R: Row>(&mut self, key: &Key<R>, is_removed: bool) {
+        if self.has_domains {
             self.pending.extend(Pending::of_row(R::TABLE, key.bytes(), is_removed));
         }
     }
 
     /// Call it before a row changes. On the first change since the last snapshot, it saves the row's pre-image. Returns
     /// whether it has saved an existing row, which only snapshots have from now on.
-    pub fn note_past<R: Row>(&mut self, key: &Key<R>) -> Result<bool, Fault> {
-        let about = self.snapshots.filter(|row| row.count > 0 && R::TABLE.past_code().is_some());
+    pub fn record_pre_image<R: Row>(&mut self, key: &Key<R>) -> Result<bool, Fault> {
+        let about = self.snapshots.filter(|row| row.count > 0 && R::TABLE.pre_image_code().is_some());
         let Some(SnapshotsRow { newest, last, .. }) = about else { return Ok(false) };
         // No snapshot has a path to the rows of an inode that had no name.
         if R::TABLE != Table::Inodes && !self.was_named((newest, last), rows::owner(R::TABLE, key.bytes())?)? {
             return Ok(false);
         }
-        if past::noted(&self.rows, R::TABLE, key.bytes(), (newest, last))?.is_some() {
+        if pre_images::noted(&self.rows, R::TABLE, key.bytes(), (newest, last))?.is_some() {
             return Ok(false);
         }
         let row = self.rows.get(R::TABLE, key.bytes())?;
         let was = row.is_some();
-        self.put_unnoted(PastRow::key(R::TABLE, key.bytes(), newest), &PastRow(row))?;
-        past::index::add(self, R::TABLE, key.bytes(), (newest, last))?;
+        self.put_without_pre_image(PreImageRow::key(R::TABLE, key.bytes(), newest), &PreImageRow(row))?;
+        pre_images::index::add(self, R::TABLE, key.bytes(), (newest, last))?;
         Ok(was)
     }
 
@@ -218,13 +218,13 @@ impl<'v> Tx<'v> {
             return Ok(known);
         }
         let key = InodeRow::key(inode);
-        let row = match past::noted(&self.rows, Table::Inodes, key.bytes(), (newest, last))? {
-            Some(PastRow(row)) => row,
+        let row = match pre_images::noted(&self.rows, Table::Inodes, key.bytes(), (newest, last))? {
+            Some(PreImageRow(row)) => row,
             None => self.rows.get(Table::Inodes, key.bytes())?,
         };
         let was_named = match row {
             None => false,
-            Some(row) if past::is_named(key.bytes(), &row)? => true,
+            Some(row) if pre_images::is_named(key.bytes(), &row)? => true,
             Some(_) => {
                 let named = Named::of(&self.rows, inode)?;
                 rows::snapshots(&self.rows)?.iter().any(|(snapshot, _)| named.at(*snapshot))

@@ -144,7 +144,7 @@ impl Usage {
         from: &Extent,
         to: &Extent,
     ) -> Result<(), Fault> {
-        tx.put_unnoted(ExtentRow::key(inode, to), &ExtentRow::of(to))?;
+        tx.put_without_pre_image(ExtentRow::key(inode, to), &ExtentRow::of(to))?;
         self.delta(from, User::File(inode)).bytes -= i64::from(from.len);
         let delta = self.delta(to, User::File(inode));
         delta.bytes += i64::from(to.len);
@@ -158,8 +158,8 @@ impl Usage {
     }
 
     /// Releases the bytes of an extent's pre-image, which no snapshot needs any more.
-    pub fn forget(&mut self, past: &ExtentRow) {
-        self.users.entry((past.chunk, User::Snapshots)).or_default().bytes -= i64::from(past.len);
+    pub fn forget(&mut self, pre_image: &ExtentRow) {
+        self.users.entry((pre_image.chunk, User::Snapshots)).or_default().bytes -= i64::from(pre_image.len);
     }
 
     /// Brings the chunks' rows up to date. A sealed chunk without any use is deleted, unless a backup may name it.
@@ -192,7 +192,7 @@ impl Usage {
             } else {
                 tx.put(ChunkRow::key(chunk), &row)?;
                 if row.target != target {
-                    chunks::note_attention(tx, chunk, &row)?;
+                    chunks::record_attention(tx, chunk, &row)?;
                 }
             }
         }
@@ -215,7 +215,7 @@ impl Usage {
         // Rows that are the same before and after are left alone; both lists are in order.
         for extent in before.iter().filter(|extent| !after.contains(extent)) {
             let key = ExtentRow::key(inode, extent);
-            if tx.note_past(&key)? {
+            if tx.record_pre_image(&key)? {
                 self.delta(extent, User::Snapshots).bytes += i64::from(extent.len);
             }
             tx.remove(key)?;

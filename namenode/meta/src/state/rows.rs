@@ -36,7 +36,7 @@
 //! | `Counters` | `setting/KEY` | [`SettingRow`]: a cluster setting |
 //! | `Counters` | `backups`, `safe_mode` | [`BackupsRow`], [`SafeModeRow`] |
 //! | `Xattrs` | inode, name bytes | [`XattrRow`]: an extended attribute |
-//! | `Duties` | node | [`DutyRow`]: the admin state of a datanode that is not serving; the row of a removed one stays forever |
+//! | `AdminStates` | node | [`AdminStateRow`]: the admin state of a datanode that is not serving; the row of a removed one stays forever |
 //! | `SessionInodes` | session, first inode | [`SessionInodesRow`]: inode numbers that the session has reserved |
 //! | `LostEnds` | chunk | [`LostEndRow`]: committed bytes that were lost from the end of the chunk |
 //! | `Compactions` | chunk | [`CompactionRow`]: the sources of the compaction that writes the chunk |
@@ -46,8 +46,8 @@
 //! | `Counters` | `stripes` | [`StripeCountsRow`] |
 //! | `Journals` | inode | [`JournalRow`]: the delegation of a file, and its journal |
 //! | `Snapshots` | snapshot | [`SnapshotRow`]: its name |
-//! | `Past` | table (u8), a key of that table, snapshot | [`PastRow`]: a pre-image: that row's value when the snapshot was taken |
-//! | `PastIndex` | kind (u8); removal, or snapshot and a key of `Past` | [`IndexedFromRow`], [`RemovedSnapshotRow`], [`PastIndexRow`] |
+//! | `PreImages` | table (u8), a key of that table, snapshot | [`PreImageRow`]: a pre-image: that row's value when the snapshot was taken |
+//! | `PreImageIndex` | kind (u8); removal, or snapshot and a key of `PreImages` | [`IndexedFromRow`], [`RemovedSnapshotRow`], [`PreImageIndexRow`] |
 //! | `Kept` | chunk | [`KeptRow`]: the bytes of the chunk that only snapshots use |
 //! | `Retained` | chunk | [`RetainedRow`]: only backups need the chunk, or its spare replica |
 //! | `Hashes` | inode | [`HashesRow`]: recorded parts of the file's BLAKE3 tree |
@@ -59,7 +59,7 @@
 //! | `Keys` | kind (u8), key ID | [`KeyRow`]: name and restrictions; [`KeyGroupsRow`]: supplementary groups; [`RenewalRow`]: a renewed certificate; the rows of `rotation` and `access` |
 //! | `Counters` | `scoped`, `chunk keys` | [`ScopedRow`], [`ChunkKeysRow`] |
 //! | `Counters` | `separate secrets`, `replaced secrets` | `SeparationRow`, `ReplacementsRow` |
-//! | `Counters` | `governed`, `defaults` | [`GovernedRow`], [`DefaultsRow`] |
+//! | `Counters` | `quota_domains`, `defaults` | [`QuotaDomainsRow`], [`DefaultsRow`] |
 //! | `Domains` | kind (u8), inode | [`DomainRow`]: a directory's quota, policy and usage; [`WalkRow`] |
 //! | `Domains` | kind (u8), then numbers | The rows of [`retained`]: what snapshots and the trash retain under a quota |
 //! | `Domains` | 13 (u8), kind (u8), inode, for some an owner | The rows of [`owners`]: usage and limits of users and groups |
@@ -81,6 +81,7 @@
 //! length before the offset.
 
 pub mod access;
+pub mod admin_states;
 pub mod backups;
 mod calls;
 pub mod chunks;
@@ -91,7 +92,6 @@ pub mod confirmation;
 mod declare;
 pub mod delegations;
 mod domains;
-pub mod duties;
 pub(crate) mod expired;
 pub mod feed;
 mod files;
@@ -113,7 +113,7 @@ pub mod migration;
 pub(crate) mod mirror;
 pub mod owners;
 mod parents;
-mod past_index;
+mod pre_image_index;
 pub mod protection;
 pub mod rates;
 pub mod removals;
@@ -138,6 +138,7 @@ use serde::de::DeserializeOwned;
 use crate::state::view::{Fault, Table, View};
 use declare::row;
 
+pub use admin_states::{AdminStateRow, admin_state, admin_states};
 pub use backups::FullRun;
 pub(crate) use backups::FullRunsRow;
 pub use backups::{BackupsRow, Pin, RetainedRow, SafeModeRow, backups, retained_from, safe_mode};
@@ -160,11 +161,10 @@ pub use cluster::{
 pub use compactions::{CompactionRow, compaction, compactions};
 pub use delegations::{DelegationRow, SessionDelegationRow, delegation, delegations, session_delegations};
 pub use domains::{
-    Charge, DomainRow, DueRow, GovernedRow, LifecycleRow, MemberRow, Overdraft, WalkRow, domain, domains_from,
-    governed, member, reviews_from, walks_from,
+    Charge, DomainRow, DueRow, LifecycleRow, MemberRow, Overdraft, QuotaDomainsRow, WalkRow, domain, domains_from,
+    member, quota_domains, reviews_from, walks_from,
 };
 pub(crate) use domains::{all_lifecycles, all_members};
-pub use duties::{DutyRow, duties, duty};
 pub(crate) use files::list_valid_names;
 pub use files::{
     Content, DentryRow, DirIndexRow, ExtentRow, FIRST_COOKIE, FileSpan, InodeRow, all_entries, dentry, extents_back,
@@ -180,7 +180,7 @@ pub use leases::{HeldLease, LeaseHolderRow, LeaseRow};
 pub use locks::{ALL_INODES, LockRow, SessionLocksRow, locked_inodes, locks, session_locks};
 pub use parents::{IndexedRow, LastPlaceRow, ParentRow, parents};
 pub(crate) use parents::{ParentIndexEntry, scan_parent_index};
-pub use past_index::{IndexedFromRow, PastIndexRow, RemovedSnapshotRow, removed_snapshots};
+pub use pre_image_index::{IndexedFromRow, PreImageIndexRow, RemovedSnapshotRow, removed_snapshots};
 pub use removals::{RemovalRow, RemovalsRow, removals};
 pub(crate) use sessions::stored_refusals;
 pub use sessions::{
@@ -189,7 +189,7 @@ pub use sessions::{
 };
 pub use settings::{DefaultsRow, SettingRow, delegations_enabled, min_copies_of, setting};
 pub use snapshots::{
-    KeptRow, PastRow, SnapshotRow, SnapshotsRow, kept, kept_of, snapshot, snapshot_of, snapshots, snapshots_row,
+    KeptRow, PreImageRow, SnapshotRow, SnapshotsRow, kept, kept_of, snapshot, snapshot_of, snapshots, snapshots_row,
 };
 pub(crate) use stripes::count_due;
 pub use stripes::due_chunks_from;

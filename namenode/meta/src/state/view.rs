@@ -36,13 +36,13 @@ pub enum Table {
     SessionLocks,
     Holders,
     Xattrs,
-    Duties,
+    AdminStates,
     LostEnds,
     SessionInodes,
     Compactions,
     Journals,
     Snapshots,
-    Past,
+    PreImages,
     Kept,
     Hashes,
     Leases,
@@ -54,7 +54,7 @@ pub enum Table {
     Retained,
     Stripes,
     Codings,
-    PastIndex,
+    PreImageIndex,
     Domains,
     Members,
     Lifecycle,
@@ -88,13 +88,13 @@ impl Table {
         Table::SessionLocks,
         Table::Holders,
         Table::Xattrs,
-        Table::Duties,
+        Table::AdminStates,
         Table::LostEnds,
         Table::SessionInodes,
         Table::Compactions,
         Table::Journals,
         Table::Snapshots,
-        Table::Past,
+        Table::PreImages,
         Table::Kept,
         Table::Hashes,
         Table::Leases,
@@ -106,7 +106,7 @@ impl Table {
         Table::Retained,
         Table::Stripes,
         Table::Codings,
-        Table::PastIndex,
+        Table::PreImageIndex,
         Table::Domains,
         Table::Members,
         Table::Lifecycle,
@@ -118,9 +118,9 @@ impl Table {
         Table::Changes,
     ];
 
-    /// The table's code in the keys of `Past`, or `None` if it is not part of the directory tree and so not covered by
+    /// The table's code in the keys of `PreImages`, or `None` if it is not part of the directory tree and so not covered by
     /// snapshots. The codes never change. The keys of these tables begin with the inode to which the row belongs.
-    pub(crate) const fn past_code(self) -> Option<u8> {
+    pub(crate) const fn pre_image_code(self) -> Option<u8> {
         match self {
             Table::Inodes => Some(1),
             Table::Dentries => Some(2),
@@ -129,7 +129,7 @@ impl Table {
             Table::Xattrs => Some(5),
             Table::Hashes => Some(6),
             Table::Links => Some(7),
-            // `PastRow::settings_key` uses 8.
+            // `PreImageRow::settings_key` uses 8.
             _ => None,
         }
     }
@@ -157,13 +157,13 @@ impl Table {
             Table::SessionLocks => "session_locks",
             Table::Holders => "holders",
             Table::Xattrs => "xattrs",
-            Table::Duties => "duties",
+            Table::AdminStates => "duties",
             Table::LostEnds => "lost_ends",
             Table::SessionInodes => "session_inodes",
             Table::Compactions => "compactions",
             Table::Journals => "journals",
             Table::Snapshots => "snapshots",
-            Table::Past => "past",
+            Table::PreImages => "past",
             Table::Kept => "kept",
             Table::Hashes => "hashes",
             Table::Leases => "leases",
@@ -175,7 +175,7 @@ impl Table {
             Table::Retained => "retained",
             Table::Stripes => "stripes",
             Table::Codings => "codings",
-            Table::PastIndex => "past_index",
+            Table::PreImageIndex => "past_index",
             Table::Domains => "domains",
             Table::Members => "members",
             Table::Lifecycle => "lifecycle",

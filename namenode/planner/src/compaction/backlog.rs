@@ -12,7 +12,7 @@ use dfs_meta::state::view::{Fault, View};
 use dfs_proto::ChunkId;
 
 use super::source::{Form, Source, source};
-use super::{Candidate, Conditions, GatherPlan, Index, choose, merge, plan, shared};
+use super::{Candidate, CompactionPlan, Conditions, Index, choose, merge, plan, shared};
 
 /// The most chunks in a backlog, at some 500 bytes each.
 const ENTRIES_MAX: usize = if cfg!(test) { 100 } else { 16 << 10 };
@@ -127,7 +127,7 @@ impl Backlog {
         view: &dyn View,
         conditions: &Conditions<'_>,
         now: Duration,
-    ) -> Result<Option<GatherPlan>, Fault> {
+    ) -> Result<Option<CompactionPlan>, Fault> {
         for _ in 0..ATTEMPTS_MAX {
             let chosen = self.choose(conditions, now);
             if chosen.is_empty() {
@@ -155,9 +155,9 @@ impl Backlog {
         }
         let groups = by_form.into_values();
         let best = match self.purpose {
-            Purpose::Merge => groups.map(|group| merge::choose(group, conditions.room)).max_by_key(Vec::len),
+            Purpose::Merge => groups.map(|group| merge::choose(group, conditions.space)).max_by_key(Vec::len),
             _ => groups
-                .map(|group| choose(group, conditions.room))
+                .map(|group| choose(group, conditions.space))
                 .max_by_key(|chosen| chosen.iter().map(Candidate::dead_bytes).sum::<u64>()),
         };
         best.unwrap_or_default()

@@ -7,11 +7,11 @@ use std::time::Duration;
 use dfs_meta::machine::compactable::Purpose;
 use dfs_meta::state::rows;
 use dfs_meta::state::view::{Fault, View};
-use dfs_proto::limits::GATHER_SOURCES_MAX;
+use dfs_proto::limits::COMPACTION_SOURCES_MAX;
 use dfs_proto::{ChunkId, Extent, InodeId};
 
 use super::source::{Form, source};
-use super::{Candidate, Conditions, GatherPlan, PIECES_MAX, Pieces, visit_users};
+use super::{Candidate, CompactionPlan, Conditions, PIECES_MAX, Pieces, visit_users};
 
 /// Extents of this length stay where they are.
 const LONG_BYTES: u32 = 4 << 20;
@@ -29,7 +29,7 @@ pub enum Step {
     /// Another compaction uses some of its chunks.
     Wait,
     /// After this compaction, if there is one, the rest of the range begins at `next`.
-    Advance { plan: Option<GatherPlan>, next: u64 },
+    Advance { plan: Option<CompactionPlan>, next: u64 },
 }
 
 /// Plans the first part of `range`. `next` is always greater than its start.
@@ -73,7 +73,7 @@ pub fn step(view: &dyn View, inode: InodeId, range: Range<u64>, conditions: &Con
             break;
         }
     }
-    Ok(Step::Advance { plan: GatherPlan::of(&chosen, pieces), next })
+    Ok(Step::Advance { plan: CompactionPlan::of(&chosen, pieces), next })
 }
 
 /// The chunks that may be copied from, and how many of the extents fit into one compaction.
@@ -90,14 +90,14 @@ fn admit(
             && let Some(candidate) = conditions.admit(&source, Purpose::Defragment, Duration::MAX)
             && *form.get_or_insert_with(|| source.form.clone()) == source.form
         {
-            if sources.len() == GATHER_SOURCES_MAX {
+            if sources.len() == COMPACTION_SOURCES_MAX {
                 return Ok((sources, position));
             }
             sources.insert(extent.chunk, candidate);
         }
         if let Some(target) = sources.get(&extent.chunk).map(|candidate| candidate.target) {
             bytes += u64::from(extent.len);
-            if bytes > u64::from((conditions.room)(target)) {
+            if bytes > u64::from((conditions.space)(target)) {
                 return Ok((sources, position));
             }
         }

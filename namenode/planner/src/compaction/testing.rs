@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use dfs_meta::inspect::health::Known;
-use dfs_meta::machine::command::{Body, Event};
+use dfs_meta::machine::command::{Command, Event};
 use dfs_meta::state::rows;
 use dfs_meta::state::view::{Fault, View};
 use dfs_proto::ChunkId;
 use dfs_proto::limits::CHUNK_MAX;
 
-use super::{Backlog, Candidate, Conditions, GatherPlan, Index, Purpose, busy, left};
+use super::{Backlog, Candidate, CompactionPlan, Conditions, Index, Purpose, busy, left};
 use crate::testing::{NODES, Rig};
 
 /// The first `limit` mostly dead chunks that a new leader would consider.
@@ -25,15 +25,21 @@ pub fn candidates(view: &dyn View, known: Known<'_>, live_nodes: usize, limit: u
 }
 
 pub fn all_well(busy: &BTreeSet<ChunkId>) -> Conditions<'_> {
-    Conditions { known: Known::ALL_WELL, live_nodes: NODES.len(), busy, room: &|_| CHUNK_MAX, is_ripe: &|_, _, _| true }
+    Conditions {
+        known: Known::ALL_WELL,
+        live_nodes: NODES.len(),
+        busy,
+        space: &|_| CHUNK_MAX,
+        is_ripe: &|_, _, _| true,
+    }
 }
 
 /// Carries out a plan, and returns the events.
-pub fn carry_out(rig: &mut Rig, GatherPlan { sources, pieces, target, .. }: GatherPlan) -> Vec<Event> {
+pub fn carry_out(rig: &mut Rig, CompactionPlan { sources, pieces, target, .. }: CompactionPlan) -> Vec<Event> {
     let (chunk, nodes) = (rig.totals().next_chunk, NODES[..usize::from(target)].to_vec());
-    rig.apply(Body::BeginCompaction { sources, pieces, nodes }).unwrap();
+    rig.apply(Command::BeginCompaction { sources, pieces, nodes }).unwrap();
     let extents = left(&rig.state, chunk, &rows::compaction(&rig.state, chunk).unwrap().unwrap(), 999).unwrap();
-    for outcome in rig.apply_batch(vec![Body::Relocate { chunk, extents }, Body::EndCompaction { chunk }]) {
+    for outcome in rig.apply_batch(vec![Command::Relocate { chunk, extents }, Command::EndCompaction { chunk }]) {
         outcome.unwrap();
     }
     rig.events.clone()

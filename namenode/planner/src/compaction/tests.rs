@@ -1,4 +1,4 @@
-use dfs_meta::machine::command::Body;
+use dfs_meta::machine::command::Command;
 use dfs_meta::state::spread::Place;
 use dfs_proto::NodeId;
 use proptest::prelude::*;
@@ -28,7 +28,7 @@ fn the_deadest_chunks_of_one_target_go_together_as_far_as_they_fit() {
     let other = [&fits[2..], &[candidate(6, 64 * MIB, MIB, 2)]].concat();
     assert_eq!(ids(&choose(other, &|_| CHUNK_MAX)), [6]);
     let many = (0..100).map(|chunk| candidate(chunk, MIB, 10, 3)).collect();
-    assert_eq!(choose(many, &|_| CHUNK_MAX).len(), GATHER_SOURCES_MAX);
+    assert_eq!(choose(many, &|_| CHUNK_MAX).len(), COMPACTION_SOURCES_MAX);
 }
 
 #[test]
@@ -36,8 +36,8 @@ fn small_dead_chunks_keep_no_large_one_waiting() {
     let small = (0..1000).map(|chunk| candidate(chunk, 8 << 10, 10, 3));
     let large = (1000..1003).map(|chunk| candidate(chunk, 64 * MIB, 20 * MIB, 3));
     let chosen = choose(small.chain(large).collect(), &|_| CHUNK_MAX);
-    assert_eq!(chosen.len(), GATHER_SOURCES_MAX);
-    assert_eq!(ids(&chosen[GATHER_SOURCES_MAX - 3..]), [1000, 1001, 1002]);
+    assert_eq!(chosen.len(), COMPACTION_SOURCES_MAX);
+    assert_eq!(ids(&chosen[COMPACTION_SOURCES_MAX - 3..]), [1000, 1001, 1002]);
 }
 
 #[test]
@@ -51,20 +51,20 @@ fn where_disks_are_nearly_full_few_go_together() {
         liveness: Liveness::Live,
         free_bytes: mib << 20,
         total_bytes: 100 << 30,
-        roomiest_bytes: mib << 20,
+        most_free_bytes: mib << 20,
         writable: true,
         load: 0,
         place: Place::default(),
     };
     let mut nodes = [node(1, 5), node(2, 9), node(3, 400), node(4, 7)];
-    assert_eq!([1, 2, 3, 4, 5].map(|copies| room(&nodes, copies) / MIB), [64, 7, 5, 3, 3]);
+    assert_eq!([1, 2, 3, 4, 5].map(|copies| space(&nodes, copies) / MIB), [64, 7, 5, 3, 3]);
     nodes[1].liveness = Liveness::Dead;
     nodes[2].writable = false;
-    assert_eq!(room(&nodes, 3) / MIB, 3);
-    assert_eq!(room(&[], 1), 0);
+    assert_eq!(space(&nodes, 3) / MIB, 3);
+    assert_eq!(space(&[], 1), 0);
     // Even full datanodes have space for a compaction: half of their reserve, which is a twentieth of the disk.
     let full = [1, 2, 3].map(|number| placement::NodeView { total_bytes: 400 << 20, ..node(number, 0) });
-    assert_eq!((room(&full, 3), room(&with_reserves(&full), 3) / MIB), (0, 8));
+    assert_eq!((space(&full, 3), space(&with_reserves(&full), 3) / MIB), (0, 8));
 }
 
 #[test]
@@ -101,14 +101,14 @@ fn a_chunk_is_a_candidate_when_it_is_mostly_dead_whole_and_free() {
     let bad = |_: ChunkId, node: NodeId| node == NODES[1];
     assert!(found(&rig, Known { bad: &bad, ..known }, 4).is_empty());
     let epoch = rows::chunk(&rig.state, chunk).unwrap().unwrap().epoch;
-    rig.apply(Body::DropReplica { chunk, epoch, node: NODES[0] }).unwrap();
+    rig.apply(Command::DropReplica { chunk, epoch, node: NODES[0] }).unwrap();
     let short = |nodes| candidates(&rig.state, known, nodes, 99).unwrap()[0].short;
     assert!(short(4) && !short(2), "more copies than nodes there cannot be");
-    rig.apply(Body::AddReplica { chunk, epoch, len: 100, node: NODES[0] }).unwrap();
+    rig.apply(Command::AddReplica { chunk, epoch, len: 100, node: NODES[0] }).unwrap();
 
     let chosen = candidates(&rig.state, known, 4, 99).unwrap();
-    let GatherPlan { sources, pieces, .. } = plan(&rig.state, &chosen).unwrap().unwrap();
-    rig.apply(Body::BeginCompaction { sources, pieces, nodes: NODES[..3].to_vec() }).unwrap();
+    let CompactionPlan { sources, pieces, .. } = plan(&rig.state, &chosen).unwrap().unwrap();
+    rig.apply(Command::BeginCompaction { sources, pieces, nodes: NODES[..3].to_vec() }).unwrap();
     assert!(found(&rig, known, 4).is_empty(), "it is in a compaction");
 }
 
@@ -135,7 +135,7 @@ fn sources_that_are_too_many_pieces_wait_for_the_next_one() {
     assert_eq!(part.pieces.len(), PIECES_MAX);
     let nodes = NODES[..3].to_vec();
     let to = rig.totals().next_chunk;
-    rig.apply(Body::BeginCompaction { sources: part.sources, pieces: part.pieces, nodes }).unwrap();
+    rig.apply(Command::BeginCompaction { sources: part.sources, pieces: part.pieces, nodes }).unwrap();
     let row = rows::compaction(&rig.state, to).unwrap().unwrap();
     assert_eq!(left(&rig.state, to, &row, 99).unwrap().len(), PIECES_MAX);
     assert_eq!(left(&rig.state, to, &row, 5).unwrap().len(), 5);

@@ -32,7 +32,7 @@ impl DueCursor {
 
 #[cfg(test)]
 mod tests {
-    use dfs_meta::machine::command::Body;
+    use dfs_meta::machine::command::Command;
     use dfs_proto::InodeId;
 
     use super::*;
@@ -46,7 +46,7 @@ mod tests {
             rig.extents(file)[0].chunk
         };
         let chunks: Vec<ChunkId> = (0..8).map(write).collect();
-        rig.apply(Body::SetCoding { chunks: chunks.clone(), scheme: Some(scheme) }).unwrap();
+        rig.apply(Command::SetCoding { chunks: chunks.clone(), scheme: Some(scheme) }).unwrap();
         let mut cursor = DueCursor::default();
         let mut pass = |limit, ready: &[ChunkId]| {
             let page = cursor.page(&rig.state, scheme, limit).unwrap();

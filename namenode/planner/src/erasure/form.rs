@@ -68,7 +68,7 @@ pub fn share_machine(a: (NodeId, &Place), b: (NodeId, &Place)) -> bool {
 }
 
 fn has_space(node: &NodeView, len: u32) -> bool {
-    node.free_bytes.min(node.roomiest_bytes) >= u64::from(len)
+    node.free_bytes.min(node.most_free_bytes) >= u64::from(len)
 }
 
 /// The least crowded of the datanodes in service that `fit` and are on machines with none of `beside`, with their crowd.
@@ -185,7 +185,7 @@ mod tests {
             liveness: Liveness::Live,
             free_bytes: 1 << 40,
             total_bytes: 1 << 40,
-            roomiest_bytes: 1 << 40,
+            most_free_bytes: 1 << 40,
             writable: true,
             load: 0,
             place,

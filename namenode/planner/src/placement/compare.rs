@@ -46,7 +46,7 @@ fn run(trial: &Trial, rule: Rule) -> Comparison {
         liveness: Liveness::Live,
         free_bytes: capacity * CHUNK_BYTES,
         total_bytes: capacity * CHUNK_BYTES,
-        roomiest_bytes: u64::MAX,
+        most_free_bytes: u64::MAX,
         writable: true,
         load: 0,
         place: Place { rack: (number % trial.racks).to_string().into(), machine: None },

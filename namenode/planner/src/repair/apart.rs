@@ -73,12 +73,12 @@ impl<'a> Planner<'a> {
         let is_outside = |node: &NodeView| node.liveness == Liveness::Live && accepts(node, avoid);
         if avoid.is_empty() {
             let has_candidate = self.nodes.values().any(|view| is_outside(view) && !taken.contains(&view.node));
-            return if has_candidate { Reason::NoRoom } else { Reason::NoNodeWithoutReplica };
+            return if has_candidate { Reason::NoSpace } else { Reason::NoNodeWithoutReplica };
         }
         let deleting = chunk.busy.iter().find(|node| self.nodes.get(*node).is_some_and(|view| is_outside(view)));
         match deleting {
             Some(node) => Reason::Deleting(*node),
-            None if self.nodes.values().any(|view| is_outside(view)) => Reason::NoRoomOutsideStripe,
+            None if self.nodes.values().any(|view| is_outside(view)) => Reason::NoSpaceOutsideStripe,
             None => Reason::NoMachineOutsideStripe,
         }
     }

@@ -250,7 +250,7 @@ impl Planner<'_> {
             && !chunk.knows(node.node)
             && !chunk.failed.contains(&node.node)
             && accepts(node, avoid)
-            && self.has_room(node, chunk.len)
+            && self.has_space(node, chunk.len)
             && used(&self.copies_in, node.node) < self.policy.moves_per_node
     }
 

@@ -74,7 +74,7 @@ mod tests {
             since_ms: 0,
             free_bytes: u64::from(id) * GIB,
             total_bytes: u64::from(id) * 2 * GIB,
-            roomiest_bytes: GIB,
+            most_free_bytes: GIB,
             writable: true,
             excused: false,
             scanned: true,
@@ -86,9 +86,9 @@ mod tests {
     /// The datanodes that a client's chunk would get under rendezvous hashing.
     fn hashed(nodes: &[NodeView], id: u64, copies: usize) -> Vec<NodeId> {
         let view = |view: &NodeView| {
-            let NodeView { node, liveness, free_bytes, total_bytes, roomiest_bytes, writable, .. } = *view;
+            let NodeView { node, liveness, free_bytes, total_bytes, most_free_bytes, writable, .. } = *view;
             let place = view.place.clone();
-            placement::NodeView { node, liveness, free_bytes, total_bytes, roomiest_bytes, writable, load: 0, place }
+            placement::NodeView { node, liveness, free_bytes, total_bytes, most_free_bytes, writable, load: 0, place }
         };
         placement::hashed(&nodes.iter().map(view).collect::<Vec<_>>(), &Wanted::chunk(copies), ChunkId(id))
     }

@@ -261,10 +261,10 @@ impl Census {
         }
         let share = |of: fn(&Site) -> u32| good.iter().all(|site| of(site) != 0 && of(site) == of(&good[0]));
         let is_exposed = row.live_bytes > 0
-            && row.state != ChunkState::Gathering
+            && row.state != ChunkState::Compacting
             && (good.len() < 2 || share(|site| site.rack) || share(|site| site.machine));
         shift(&mut self.exposed_count, u64::from(is_exposed));
-        let has_missing_data = is_missing && row.live_bytes > 0 && row.state != ChunkState::Gathering;
+        let has_missing_data = is_missing && row.live_bytes > 0 && row.state != ChunkState::Compacting;
         shift(&mut self.missing_count, u64::from(has_missing_data));
         (is_exposed, has_missing_data)
     }

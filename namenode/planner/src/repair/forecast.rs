@@ -40,7 +40,7 @@ pub fn forecast(
     affected(view, &unwell, troubled, &mut |id, row| {
         // An open chunk that loses a replica is sealed, and then repaired like any other.
         let stripe = Siblings::load(view, id, known, &|_| Vec::new())?;
-        if (row.live_bytes == 0 && stripe.is_none()) || row.state == ChunkState::Gathering {
+        if (row.live_bytes == 0 && stripe.is_none()) || row.state == ChunkState::Compacting {
             return Ok(());
         }
         let mut chunk = ChunkView { stripe, ..ChunkView::of(id, row) };
@@ -158,7 +158,9 @@ impl Run {
                 Some(Reason::NoNodeWithoutReplica | Reason::NoMachineOutsideStripe) => {
                     result.lacking_nodes.add_chunk(chunk.len.into())
                 }
-                Some(Reason::NoRoom | Reason::NoRoomOutsideStripe) => result.lacking_space.add_chunk(chunk.len.into()),
+                Some(Reason::NoSpace | Reason::NoSpaceOutsideStripe) => {
+                    result.lacking_space.add_chunk(chunk.len.into())
+                }
                 _ => {}
             }
             false
@@ -197,7 +199,7 @@ mod tests {
             since_ms: 0,
             free_bytes,
             total_bytes: 1 << 30,
-            roomiest_bytes: free_bytes,
+            most_free_bytes: free_bytes,
             writable: true,
             excused: false,
             scanned: true,

@@ -47,7 +47,7 @@ impl Policy {
 
 #[cfg(test)]
 mod tests {
-    use dfs_meta::machine::command::Body;
+    use dfs_meta::machine::command::Command;
 
     use super::*;
     use crate::testing::Rig;
@@ -63,9 +63,9 @@ mod tests {
         assert_eq!(limits(&rig, 1, 2), ((2, 8, 1), 1024, 300_000));
         assert_eq!(limits(&rig, 60, 64), ((16, 64, 4), 4096, 300_000));
         for (limit, value) in [(RepairLimit::Copies, 1), (RepairLimit::Drops, 10), (RepairLimit::GraceSeconds, 900)] {
-            rig.apply(Body::SetSetting { setting: Setting::Repair(limit), value }).unwrap();
+            rig.apply(Command::SetSetting { setting: Setting::Repair(limit), value }).unwrap();
         }
         assert_eq!(limits(&rig, 60, 64), ((1, 4, 1), 10, 900_000));
-        assert!(rig.apply(Body::SetSetting { setting: Setting::Repair(RepairLimit::Copies), value: 17 }).is_err());
+        assert!(rig.apply(Command::SetSetting { setting: Setting::Repair(RepairLimit::Copies), value: 17 }).is_err());
     }
 }

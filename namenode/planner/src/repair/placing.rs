@@ -137,7 +137,7 @@ mod tests {
             since_ms: 0,
             free_bytes: 1 << 30,
             total_bytes: 1 << 31,
-            roomiest_bytes: 1 << 30,
+            most_free_bytes: 1 << 30,
             writable: true,
             excused: false,
             scanned: true,

@@ -90,7 +90,7 @@ impl<'a> Triage<'a> {
     pub(super) fn new(nodes: &'a [NodeView], policy: &'a Policy) -> Triage<'a> {
         let mut targets: Vec<_> =
             nodes.iter().filter(|node| node.liveness == Liveness::Live && node.writable).collect();
-        targets.sort_by_key(|node| Reverse(node.free_bytes.min(node.roomiest_bytes)));
+        targets.sort_by_key(|node| Reverse(node.free_bytes.min(node.most_free_bytes)));
         Triage { planner: Planner::new(&[], nodes, policy), targets }
     }
 
@@ -106,7 +106,7 @@ impl<'a> Triage<'a> {
             self.targets.iter().find(|node| !chunk.knows(node.node) && accepts(node, &avoid))
         };
         if let Some(job) = jobs.first()
-            && (planner.in_place(chunk).is_some() || target().is_some_and(|node| planner.has_room(node, chunk.len)))
+            && (planner.in_place(chunk).is_some() || target().is_some_and(|node| planner.has_space(node, chunk.len)))
             && let Ok(sources) = planner.sources(chunk, true)
         {
             return Need::Copy { urgency: job.urgency(), sources };
@@ -184,11 +184,11 @@ impl<'a> Planner<'a> {
         if node.liveness != Liveness::Live || !node.writable {
             return;
         }
-        let (rack, room) = (&*node.place.rack, self.room(node));
-        self.writable.insert(rack, node.node, room);
+        let (rack, space) = (&*node.place.rack, self.space(node));
+        self.writable.insert(rack, node.node, space);
         for (idle, urgent) in self.idle.iter_mut().zip([false, true]) {
             if used(&self.copies_in, node.node) < self.policy.copies_in(urgent) {
-                idle.insert(rack, node.node, room);
+                idle.insert(rack, node.node, space);
             }
         }
     }
@@ -313,9 +313,9 @@ impl<'a> Planner<'a> {
     /// Counts a transfer against the limits of both nodes and the free space of the target.
     pub(super) fn charge(&mut self, target: NodeId, source: NodeId, len: u32) {
         let node = self.nodes[&target];
-        let room = self.room(node);
+        let space = self.space(node);
         for targets in self.idle.iter_mut().chain([&mut self.writable]) {
-            targets.remove(&node.place.rack, target, room);
+            targets.remove(&node.place.rack, target, space);
         }
         *self.copies_in.entry(target).or_default() += 1;
         *self.copies_out.entry(source).or_default() += 1;
@@ -326,7 +326,7 @@ impl<'a> Planner<'a> {
     fn target(&self, chunk: &ChunkView, urgent: bool) -> Result<NodeId, Reason> {
         match self.target_avoiding(chunk, urgent, &self.to_avoid(chunk)) {
             // A dissolving stripe cannot end without its copies, so they do not wait for a machine.
-            Err(Reason::NoMachineOutsideStripe | Reason::NoRoomOutsideStripe)
+            Err(Reason::NoMachineOutsideStripe | Reason::NoSpaceOutsideStripe)
                 if chunk.is_in_stripe(StripeState::Dissolving) =>
             {
                 self.target_avoiding(chunk, urgent, &Neighbours::default())
@@ -347,7 +347,7 @@ impl<'a> Planner<'a> {
         let others: Vec<NodeId> = self.to_be_beside(chunk).into_iter().chain(avoid.nodes()).collect();
         let fit = |id: NodeId| {
             let node = self.nodes[&id];
-            let is_possible = !taken.contains(&id) && self.has_room(node, chunk.len) && accepts(node, avoid);
+            let is_possible = !taken.contains(&id) && self.has_space(node, chunk.len) && accepts(node, avoid);
             is_possible.then(|| Fit { failed: chunk.failed.contains(&id), crowd: self.crowd(id, &others) })
         };
         let best = self.writable.best(chunk.len.into(), &fit);
@@ -521,11 +521,11 @@ impl<'a> Planner<'a> {
             .is_none_or(|view| view.liveness != Liveness::Live && self.reason_to_wait_for(view).is_none())
     }
 
-    pub(super) fn has_room(&self, node: &NodeView, len: u32) -> bool {
-        self.room(node).min(node.roomiest_bytes) >= u64::from(len)
+    pub(super) fn has_space(&self, node: &NodeView, len: u32) -> bool {
+        self.space(node).min(node.most_free_bytes) >= u64::from(len)
     }
 
-    fn room(&self, node: &NodeView) -> u64 {
+    fn space(&self, node: &NodeView) -> u64 {
         node.free_bytes.saturating_sub(self.reserved_bytes.get(&node.node).copied().unwrap_or(0))
     }
 }

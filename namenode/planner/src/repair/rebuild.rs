@@ -76,7 +76,7 @@ impl Planner<'_> {
         }
         let holders = chunk.bad.iter().filter(|node| !chunk.busy.contains(node));
         let fits =
-            |node: &&NodeView| node.liveness == Liveness::Live && node.writable && self.has_room(node, chunk.len);
+            |node: &&NodeView| node.liveness == Liveness::Live && node.writable && self.has_space(node, chunk.len);
         // If the spare replica is damaged too, the main one comes first.
         let closeness = |node: &NodeView| self.neighbours(chunk, &[]).closeness((node.node, &node.place));
         let holders = holders.filter_map(|node| self.nodes.get(node).copied()).filter(fits);
@@ -102,7 +102,7 @@ pub(super) mod tests {
             since_ms: 0,
             free_bytes: 1 << 30,
             total_bytes: 1 << 31,
-            roomiest_bytes: 1 << 30,
+            most_free_bytes: 1 << 30,
             writable: true,
             excused: false,
             scanned: true,
@@ -215,7 +215,7 @@ pub(super) mod tests {
         assert_eq!(cause(failed(&[5]), &five), Reason::RebuildFailed);
         assert_eq!(cause(ChunkView { busy: vec![NodeId(5)], ..member(1, &[1]) }, &five), Reason::Deleting(NodeId(5)));
         five[4].free_bytes = 99;
-        assert_eq!(cause(member(1, &[1]), &five), Reason::NoRoomOutsideStripe);
+        assert_eq!(cause(member(1, &[1]), &five), Reason::NoSpaceOutsideStripe);
 
         let eight = nodes(&[1, 2, 3, 4, 5, 6, 7, 8], &[1]);
         let plan = planned(&[failed(&[5, 6])], &eight);

@@ -13,7 +13,7 @@ use dfs_meta::machine::backup::retention;
 use dfs_meta::state::rows::{self, ChunkRow};
 use dfs_meta::state::view::{Fault, Table, View};
 use dfs_proto::limits::DIGEST_SHARDS;
-use dfs_proto::msg::admin::{Duty, Liveness};
+use dfs_proto::msg::admin::{AdminState, Liveness};
 use dfs_proto::{ChunkId, NodeId};
 
 use super::backlog::{Backlog, Queue};
@@ -214,7 +214,7 @@ impl Survey {
         &mut self,
         at: &mut Examiner<'_>,
         changes: Option<Changes>,
-        duties: &BTreeMap<NodeId, Duty>,
+        admin_states: &BTreeMap<NodeId, AdminState>,
         troubles: BTreeSet<Trouble>,
     ) -> Result<(), Fault> {
         let changes = changes.filter(|_| !self.is_quicker_to_start_again()).unwrap_or_else(|| {
@@ -222,7 +222,7 @@ impl Survey {
             Changes::default()
         });
         self.backlog.resize(self.capacity, at.nodes.len());
-        self.follow_datanodes(at, duties);
+        self.follow_datanodes(at, admin_states);
         self.follow_rows(at, changes)?;
         self.due.extend(troubles.symmetric_difference(&self.troubles).map(Trouble::chunk));
         self.troubles = troubles;
@@ -244,14 +244,14 @@ impl Survey {
         lookups.sum::<u64>() > self.census.total().max((SCANNED_PER_LOOKUP * self.budget) as u64)
     }
 
-    fn follow_datanodes(&mut self, at: &Examiner<'_>, duties: &BTreeMap<NodeId, Duty>) {
+    fn follow_datanodes(&mut self, at: &Examiner<'_>, admin_states: &BTreeMap<NodeId, AdminState>) {
         for view in at.nodes {
-            let (site, duty) = (self.census.site(view), duties.get(&view.node));
+            let (site, admin_state) = (self.census.site(view), admin_states.get(&view.node));
             let condition = Condition {
                 down: view.liveness != Liveness::Live,
                 awaited: reason_to_wait_for(view, at.policy),
-                leaves: duty.is_some_and(admin_state::leaves),
-                removing: matches!(duty, Some(Duty::Removing { .. })),
+                leaves: admin_state.is_some_and(admin_state::leaves),
+                removing: matches!(admin_state, Some(AdminState::Removing { .. })),
             };
             let node = self.datanodes.entry(view.node).or_default();
             if site != node.site && self.census.held(view.node) == 0 {

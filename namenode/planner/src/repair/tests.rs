@@ -2,7 +2,7 @@
 
 use dfs_meta::state::spread::Place;
 use dfs_proto::Timestamp;
-use dfs_proto::msg::admin::{Duty, Liveness};
+use dfs_proto::msg::admin::{AdminState, Liveness};
 use proptest::prelude::*;
 
 use super::*;
@@ -18,7 +18,7 @@ fn node(n: u64, liveness: Liveness) -> NodeView {
         since_ms: 20_000,
         free_bytes: 100 * GIB - n * GIB,
         total_bytes: 400 * GIB,
-        roomiest_bytes: u64::MAX,
+        most_free_bytes: u64::MAX,
         writable: true,
         excused: false,
         scanned: true,
@@ -54,7 +54,7 @@ fn chunk(id: u64, replicas: &[u64]) -> ChunkView {
 }
 
 #[test]
-fn a_copy_goes_to_another_rack_unless_no_disk_there_has_room_or_it_has_failed_there() {
+fn a_copy_goes_to_another_rack_unless_no_disk_there_has_space_or_it_has_failed_there() {
     let mut nodes = nodes(4, &[(2, Liveness::Dead)]);
     for (view, rack) in nodes.iter_mut().zip([1, 1, 1, 2]) {
         view.place = place(rack, view.node.0 as u8);
@@ -67,7 +67,7 @@ fn a_copy_goes_to_another_rack_unless_no_disk_there_has_room_or_it_has_failed_th
     hurt.failed = vec![NodeId(3), NodeId(4)];
     assert_eq!(target(&hurt, &nodes), 4, "there is no other");
     hurt.failed = Vec::new();
-    nodes[3].roomiest_bytes = u64::from(LEN) - 1;
+    nodes[3].most_free_bytes = u64::from(LEN) - 1;
     assert_eq!(target(&hurt, &nodes), 3);
 }
 
@@ -92,7 +92,7 @@ fn drops(plan: &Plan) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn a_dead_nodes_chunk_is_copied_to_the_node_with_most_room() {
+fn a_dead_nodes_chunk_is_copied_to_the_node_with_most_space() {
     let plan = planned(&[chunk(7, &[1, 2, 3])], &nodes(5, &[(1, Liveness::Dead)]));
     assert_eq!(copies(&plan), [(7, 4, Risk::BelowTarget)]);
     assert_eq!(plan.copies[0].sources, [NodeId(2), NodeId(3)]);
@@ -158,19 +158,19 @@ fn fewer_nodes_than_copies_is_said() {
     assert_eq!(reasons(&plan), [(1, Reason::NoNodeWithoutReplica)]);
     let mut full = nodes(3, &[]);
     full[2].free_bytes = u64::from(LEN) - 1;
-    assert_eq!(reasons(&planned(&[chunk(1, &[1, 2])], &full)), [(1, Reason::NoRoom)]);
+    assert_eq!(reasons(&planned(&[chunk(1, &[1, 2])], &full)), [(1, Reason::NoSpace)]);
     full[2].free_bytes = GIB;
     full[2].writable = false;
     assert_eq!(reasons(&planned(&[chunk(1, &[1, 2])], &full)), [(1, Reason::NoNodeWithoutReplica)]);
 }
 
 #[test]
-fn room_is_promised_once() {
+fn space_is_reserved_once() {
     let mut tight = nodes(4, &[(1, Liveness::Dead)]);
     tight[3].free_bytes = u64::from(LEN);
     let plan = planned(&[chunk(1, &[1, 2, 3]), chunk(2, &[1, 2, 3])], &tight);
     assert_eq!(copies(&plan), [(1, 4, Risk::BelowTarget)]);
-    assert_eq!(reasons(&plan), [(2, Reason::NoRoom)]);
+    assert_eq!(reasons(&plan), [(2, Reason::NoSpace)]);
 }
 
 #[test]
@@ -235,11 +235,12 @@ fn a_node_in_maintenance_may_be_silent_unless_one_copy_is_left() {
 
 #[test]
 fn a_dead_node_that_is_removed_keeps_only_what_nobody_else_has() {
-    let duties = BTreeMap::from([(NodeId(1), Duty::Removing { since: Timestamp::default(), chunks: 2, bytes: 9 })]);
+    let admin_states =
+        BTreeMap::from([(NodeId(1), AdminState::Removing { since: Timestamp::default(), chunks: 2, bytes: 9 })]);
     let nodes = nodes(3, &[(1, Liveness::Dead)]);
     let live = |node: NodeId| node != NodeId(1);
     let mut chunks = [chunk(1, &[1, 2, 3]), chunk(2, &[1])];
-    chunks.iter_mut().for_each(|chunk| chunk.mark_leaving(&duties, &live));
+    chunks.iter_mut().for_each(|chunk| chunk.mark_leaving(&admin_states, &live));
     let plan = planned(&chunks, &nodes);
     assert_eq!(drops(&plan), [(1, 1)]);
     assert_eq!(reasons(&plan), [(2, Reason::NoLiveSource), (1, Reason::NoNodeWithoutReplica)]);
@@ -339,12 +340,13 @@ fn nothing_is_cut_while_anybody_may_have_the_end() {
 
 #[test]
 fn a_replica_that_an_administrator_has_written_off_keeps_no_chunk_from_being_cut() {
-    let duties = BTreeMap::from([(NodeId(3), Duty::Removing { since: Timestamp::default(), chunks: 2, bytes: 9 })]);
+    let admin_states =
+        BTreeMap::from([(NodeId(3), AdminState::Removing { since: Timestamp::default(), chunks: 2, bytes: 9 })]);
     let dead = nodes(4, &[(3, Liveness::Dead)]);
     let mut all = short(1, &[(1, 300), (2, 700)]);
     all.replicas.push(NodeId(3));
     assert_eq!(reasons(&planned(std::slice::from_ref(&all), &dead)), [(1, Reason::MayHaveEnd(NodeId(3)))]);
-    all.mark_leaving(&duties, &|node| node != NodeId(3));
+    all.mark_leaving(&admin_states, &|node| node != NodeId(3));
     assert_eq!(cuts(&planned(std::slice::from_ref(&all), &dead)), [(1, 700)]);
     // The datanode has returned after all.
     assert_eq!(cuts(&planned(std::slice::from_ref(&all), &nodes(4, &[]))), []);
@@ -495,7 +497,7 @@ fn any_nodes() -> impl Strategy<Value = Vec<NodeView>> {
                 since_ms,
                 free_bytes: chunks * u64::from(LEN),
                 total_bytes: 4 * u64::from(LEN),
-                roomiest_bytes: u64::MAX,
+                most_free_bytes: u64::MAX,
                 writable,
                 excused: since_ms % 7 == 0,
                 scanned,

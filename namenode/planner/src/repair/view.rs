@@ -6,7 +6,7 @@ use dfs_meta::machine::admin_state;
 use dfs_meta::state::rows::{self, ChunkRow};
 use dfs_meta::state::spread::Place;
 use dfs_meta::state::view::{Fault, View};
-use dfs_proto::msg::admin::{Duty, Liveness};
+use dfs_proto::msg::admin::{AdminState, Liveness};
 use dfs_proto::{ChunkId, Epoch, NodeId};
 
 use crate::erasure::Siblings;
@@ -64,7 +64,7 @@ pub struct NodeView {
     /// The capacity of its healthy volumes, to which `free_bytes` also refers.
     pub total_bytes: u64,
     /// The free space on its emptiest volume. A replica must fit on one volume.
-    pub roomiest_bytes: u64,
+    pub most_free_bytes: u64,
     /// It is in service and has a volume that takes writes.
     pub writable: bool,
     /// It is in maintenance, so its silence does not start a repair.
@@ -104,14 +104,14 @@ impl ChunkView {
     }
 
     /// Marks the replicas on leaving datanodes. Those on a silent datanode that is being removed count as lost.
-    pub fn mark_leaving(&mut self, duties: &BTreeMap<NodeId, Duty>, live: &dyn Fn(NodeId) -> bool) {
+    pub fn mark_leaving(&mut self, admin_states: &BTreeMap<NodeId, AdminState>, live: &dyn Fn(NodeId) -> bool) {
         for node in &self.replicas {
-            match duties.get(node) {
-                Some(Duty::Removing { .. }) if !live(*node) => {
+            match admin_states.get(node) {
+                Some(AdminState::Removing { .. }) if !live(*node) => {
                     self.bad.push(*node);
                     self.gone.push(*node);
                 }
-                Some(duty) if admin_state::leaves(duty) => self.leaving.push(*node),
+                Some(admin_state) if admin_state::leaves(admin_state) => self.leaving.push(*node),
                 _ => {}
             }
         }

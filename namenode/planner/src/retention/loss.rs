@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dfs_meta::inspect::health::{self, Known};
 use dfs_meta::machine::backup::retention::{Pins, Reason};
-use dfs_meta::machine::command::Body;
+use dfs_meta::machine::command::Command;
 use dfs_meta::machine::stripes;
 use dfs_meta::state::rows;
 use dfs_meta::state::view::{Fault, View};
-use dfs_proto::msg::admin::Duty;
+use dfs_proto::msg::admin::AdminState;
 use dfs_proto::msg::stripes::StripeState;
 use dfs_proto::{ChunkId, InodeId, NodeId};
 
@@ -28,13 +28,13 @@ pub enum Fate {
 pub struct Losses<'a> {
     pub view: &'a dyn View,
     pub known: Known<'a>,
-    duties: BTreeMap<NodeId, Duty>,
+    admin_states: BTreeMap<NodeId, AdminState>,
     with_failed_volume: BTreeSet<NodeId>,
 }
 
 impl<'a> Losses<'a> {
     pub fn new(view: &'a dyn View, known: Known<'a>) -> Result<Losses<'a>, Fault> {
-        Ok(Losses { view, known, duties: rows::duties(view)?, with_failed_volume: BTreeSet::new() })
+        Ok(Losses { view, known, admin_states: rows::admin_states(view)?, with_failed_volume: BTreeSet::new() })
     }
 
     /// The bad replicas of these datanodes may be intact, on a disk that is only unmounted.
@@ -48,7 +48,7 @@ impl<'a> Losses<'a> {
             true if !(self.known.bad)(chunk, node) => Fate::Good,
             true if self.with_failed_volume.contains(&node) => Fate::MayReturn,
             true => Fate::Damaged,
-            false if matches!(self.duties.get(&node), Some(Duty::Removing { .. })) => Fate::Gone,
+            false if matches!(self.admin_states.get(&node), Some(AdminState::Removing { .. })) => Fate::Gone,
             false => Fate::MayReturn,
         }
     }
@@ -75,8 +75,8 @@ impl<'a> Losses<'a> {
     /// At most `limit` chunks of each datanode that is down and is being removed.
     pub fn on_removed_datanodes(&self, limit: usize) -> Result<BTreeSet<ChunkId>, Fault> {
         let mut chunks = BTreeSet::new();
-        for (node, duty) in &self.duties {
-            if matches!(duty, Duty::Removing { .. }) && !(self.known.live)(*node) {
+        for (node, admin_state) in &self.admin_states {
+            if matches!(admin_state, AdminState::Removing { .. }) && !(self.known.live)(*node) {
                 chunks.extend(rows::node_chunks(self.view, *node, limit)?);
             }
         }
@@ -94,7 +94,7 @@ impl<'a> Losses<'a> {
                 continue;
             }
             let (need, epoch) = (pins.need(view, chunk, &row)?, row.epoch);
-            let write_off = Body::WriteOff { chunk, epoch, replicas: row.replicas.clone() };
+            let write_off = Command::WriteOff { chunk, epoch, replicas: row.replicas.clone() };
             if !self.is_permanent(chunk)? {
                 plan.may_return += u64::from(need.holds_data());
             } else if !need.holds_data() {
@@ -105,7 +105,7 @@ impl<'a> Losses<'a> {
                 plan.in_files += 1;
                 let gone = row.replicas.iter().copied().filter(|node| self.fate_on(chunk, *node) == Fate::Gone);
                 if self.fate(chunk)? == Fate::Damaged {
-                    plan.drops.extend(gone.map(|node| Body::DropReplica { chunk, epoch, node }));
+                    plan.drops.extend(gone.map(|node| Command::DropReplica { chunk, epoch, node }));
                 }
             } else {
                 plan.with_data.push((u64::from(row.len), write_off));
@@ -134,11 +134,11 @@ impl<'a> Losses<'a> {
 #[derive(Debug, Default)]
 pub struct Plan {
     /// They served only the stripes of backups. The leader proposes these by itself.
-    pub without_data: Vec<(ChunkId, Body)>,
+    pub without_data: Vec<(ChunkId, Command)>,
     /// With their lengths. Only an administrator may have these proposed.
-    pub with_data: Vec<(u64, Body)>,
+    pub with_data: Vec<(u64, Command)>,
     /// Replicas on removed datanodes, of damaged chunks that stay.
-    pub drops: Vec<Body>,
+    pub drops: Vec<Command>,
     /// Chunks that stay until the damaged files are deleted.
     pub in_files: u64,
     /// Chunks that stopped datanodes or failed volumes can still bring back.

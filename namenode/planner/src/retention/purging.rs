@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use dfs_meta::machine::backup::retention;
-use dfs_meta::machine::past;
-use dfs_meta::state::rows::{self, ChunkFileRow, ExtentRow, InodeRow, PastRow};
+use dfs_meta::machine::pre_images;
+use dfs_meta::state::rows::{self, ChunkFileRow, ExtentRow, InodeRow, PreImageRow};
 use dfs_meta::state::view::{Fault, Table, View};
 use dfs_proto::trash::Removed;
 use dfs_proto::{ChunkId, Extent, InodeId, Name, SnapshotId, Timestamp};
@@ -82,7 +82,7 @@ impl EarlyPurge {
 
 fn newest_covering(view: &dyn View, inode: InodeId) -> Result<Option<SnapshotId>, Fault> {
     for (snapshot, _) in rows::snapshots(view)?.into_iter().rev() {
-        if past::Past::at(view, snapshot)?.covers(inode)? {
+        if pre_images::SnapshotView::at(view, snapshot)?.covers(inode)? {
             return Ok(Some(snapshot));
         }
     }
@@ -92,7 +92,7 @@ fn newest_covering(view: &dyn View, inode: InodeId) -> Result<Option<SnapshotId>
 /// Whether the extent is unchanged since the snapshot `keeper`, which would therefore keep it.
 fn is_in_snapshot(view: &dyn View, keeper: Option<SnapshotId>, inode: InodeId, extent: &Extent) -> Result<bool, Fault> {
     let Some((keeper, row)) = keeper.zip(rows::snapshots_row(view)?) else { return Ok(false) };
-    let noted = |table, key: &[u8]| past::noted(view, table, key, (keeper, row.last));
-    let is_new = noted(Table::Inodes, InodeRow::key(inode).bytes())? == Some(PastRow(None));
+    let noted = |table, key: &[u8]| pre_images::noted(view, table, key, (keeper, row.last));
+    let is_new = noted(Table::Inodes, InodeRow::key(inode).bytes())? == Some(PreImageRow(None));
     Ok(!is_new && noted(Table::Extents, ExtentRow::key(inode, extent).bytes())?.is_none())
 }

@@ -4,14 +4,14 @@ use dfs_meta::inspect::fsck;
 use dfs_meta::inspect::health::Known;
 use dfs_meta::machine::backup::retention::*;
 use dfs_meta::machine::backup::{self, BackupCommand, Restore};
-use dfs_meta::machine::command::Body;
+use dfs_meta::machine::command::Command;
 use dfs_meta::machine::domain::DomainCommand;
 use dfs_meta::machine::rules;
 use dfs_meta::machine::stripes::{self, StripeCommand};
 use dfs_meta::state::rows::{self, ChunkRow, StripeRow};
 use dfs_meta::state::view::MemoryView;
 use dfs_proto::erasure::Scheme;
-use dfs_proto::msg::admin::{Duty, FsckReport, Liveness, ProblemKind, Trash};
+use dfs_proto::msg::admin::{AdminState, FsckReport, Liveness, ProblemKind, Trash};
 use dfs_proto::msg::meta::Op;
 use dfs_proto::msg::policy::Policy;
 use dfs_proto::msg::stripes::StripeState;
@@ -39,9 +39,10 @@ impl World {
         let files = NAMES.map(|name| rig.write_new(ROOT, name, 1000));
         let data = files.map(|file| rig.extents(file)[0].chunk);
         let stripe = rig.totals().next_chunk;
-        rig.apply(Body::SetCoding { chunks: data.to_vec(), scheme: Some(scheme) }).unwrap();
-        rig.apply(Body::Stripe(StripeCommand::Begin { scheme, data: data.to_vec(), homes: NODES.to_vec() })).unwrap();
-        rig.apply(Body::Stripe(StripeCommand::Finish { stripe, hashes: vec![7; 4] })).unwrap();
+        rig.apply(Command::SetCoding { chunks: data.to_vec(), scheme: Some(scheme) }).unwrap();
+        rig.apply(Command::Stripe(StripeCommand::Begin { scheme, data: data.to_vec(), homes: NODES.to_vec() }))
+            .unwrap();
+        rig.apply(Command::Stripe(StripeCommand::Finish { stripe, hashes: vec![7; 4] })).unwrap();
         World { rig, files, members: [data[0], data[1], data[2], stripe] }
     }
 
@@ -60,19 +61,19 @@ impl World {
 
     /// Returns the rows of the backup.
     fn back_up(&mut self, name: &str) -> MemoryView {
-        self.rig.apply(Body::Backup(BackupCommand::Pin { name: name.into(), location: "here".into() })).unwrap();
+        self.rig.apply(Command::Backup(BackupCommand::Pin { name: name.into(), location: "here".into() })).unwrap();
         let (rows, next_chunk) = (self.rig.state.clone(), self.rig.totals().next_chunk);
-        self.rig.apply(Body::Backup(BackupCommand::Complete { name: name.into(), next_chunk })).unwrap();
+        self.rig.apply(Command::Backup(BackupCommand::Complete { name: name.into(), next_chunk })).unwrap();
         rows
     }
 
     fn remove_backup(&mut self, name: &str) {
-        self.rig.apply(Body::Backup(BackupCommand::Unpin { name: name.into(), only_incomplete: false })).unwrap();
+        self.rig.apply(Command::Backup(BackupCommand::Unpin { name: name.into(), only_incomplete: false })).unwrap();
         let mut next = Some(ChunkId(0));
         while let Some(first) = next {
             let chunks;
             (chunks, next) = backup::releasable(&self.rig.state, first).unwrap();
-            self.rig.apply(Body::Backup(BackupCommand::Release { chunks })).unwrap();
+            self.rig.apply(Command::Backup(BackupCommand::Release { chunks })).unwrap();
         }
         self.rig.recount();
     }
@@ -83,17 +84,17 @@ impl World {
             let Some(ChunkRow { epoch, len, target, replicas, .. }) = self.row(at) else { continue };
             let free = (1..4).map(|step| NODES[(at + step) % 4]).filter(|node| !replicas.contains(node));
             for node in free.take(usize::from(target).saturating_sub(replicas.len())) {
-                self.rig.apply(Body::AddReplica { chunk: self.members[at], epoch, len, node }).unwrap();
+                self.rig.apply(Command::AddReplica { chunk: self.members[at], epoch, len, node }).unwrap();
             }
         }
     }
 
     fn want_replicas(&mut self) {
-        self.rig.apply(Body::SetCoding { chunks: self.members[..3].to_vec(), scheme: None }).unwrap();
+        self.rig.apply(Command::SetCoding { chunks: self.members[..3].to_vec(), scheme: None }).unwrap();
     }
 
     fn dissolve(&mut self) {
-        self.rig.apply(Body::Stripe(StripeCommand::Dissolve { stripe: self.members[3] })).unwrap();
+        self.rig.apply(Command::Stripe(StripeCommand::Dissolve { stripe: self.members[3] })).unwrap();
         self.rig.recount();
     }
 
@@ -110,7 +111,7 @@ impl World {
         self.want_replicas();
         self.dissolve();
         self.repair();
-        self.rig.apply(Body::Stripe(StripeCommand::End { stripe: self.members[3] })).unwrap();
+        self.rig.apply(Command::Stripe(StripeCommand::End { stripe: self.members[3] })).unwrap();
         self.repair();
         self.rig.recount();
     }
@@ -184,7 +185,7 @@ fn a_backup_without_data_in_a_stripe_does_not_retain_it() {
 #[test]
 fn finalizing_protects_the_backups_whose_stripes_the_previous_release_dissolved() {
     let (mut world, second) = World::converted_after_two_backups(5);
-    world.rig.apply(Body::SetRules(rules::NEWEST)).unwrap();
+    world.rig.apply(Command::SetRules(rules::NEWEST)).unwrap();
     world.back_up("third");
     world.remove_backup("first");
     assert!(!is_corrupt(&world.restore(&second, "second", Some(NODES[0]))));
@@ -213,7 +214,10 @@ fn parity_that_outlives_its_stripe_is_rebuilt_and_copied_before_the_stripe_ends(
     assert_eq!(world.progress(damaged), Progress::default(), "without a backup the parity is deleted");
 
     world.back_up("late");
-    assert_eq!(kind_of(world.rig.apply(Body::Stripe(StripeCommand::End { stripe: parity }))), Some(ErrorKind::Stale));
+    assert_eq!(
+        kind_of(world.rig.apply(Command::Stripe(StripeCommand::End { stripe: parity }))),
+        Some(ErrorKind::Stale)
+    );
     assert!(world.progress(Known::ALL_WELL).needs_targets);
     world.dissolve();
     let in_maintenance = Known { live: &|node| node != NODES[3], bad: &|_, _| false };
@@ -233,11 +237,11 @@ fn a_stripe_does_not_wait_for_deleted_members_that_nothing_can_rebuild() {
     for at in [0, 2] {
         for node in [NODES[1], NODES[3]] {
             let ChunkRow { epoch, len, .. } = world.row(at).unwrap();
-            world.rig.apply(Body::AddReplica { chunk: world.members[at], epoch, len, node }).unwrap();
+            world.rig.apply(Command::AddReplica { chunk: world.members[at], epoch, len, node }).unwrap();
         }
     }
     assert_eq!(world.progress(Known { live: &|_| true, bad: &|chunk, _| lost.contains(&chunk) }), Progress::default());
-    world.rig.apply(Body::Stripe(StripeCommand::End { stripe: world.members[3] })).unwrap();
+    world.rig.apply(Command::Stripe(StripeCommand::End { stripe: world.members[3] })).unwrap();
     world.rig.recount();
 }
 
@@ -258,8 +262,8 @@ const KEEPERS: [fn(&mut World); 3] = [
     |world| _ = world.rig.snapshot_root("before"),
     |world| {
         let policy = Policy { replication: Some(3), ..Policy::default() };
-        world.rig.apply(Body::Domain(DomainCommand::SetPolicy { directory: ROOT, policy })).unwrap();
-        world.rig.apply(Body::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
+        world.rig.apply(Command::Domain(DomainCommand::SetPolicy { directory: ROOT, policy })).unwrap();
+        world.rig.apply(Command::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
     },
 ];
 
@@ -294,7 +298,7 @@ fn purged_early(rig: &Rig, keep_s: u64) -> (Vec<String>, u64) {
 fn a_shortage_of_space_purges_only_the_trash_that_frees_some() {
     for keep in &KEEPERS[..2] {
         let mut world = World::coded(rules::NEWEST);
-        world.rig.apply(Body::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
+        world.rig.apply(Command::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
         keep(&mut world);
         world.rig.write_new(ROOT, "later", 1000);
         world.rig.mkdir(ROOT, "directory");
@@ -309,7 +313,7 @@ fn a_shortage_of_space_purges_only_the_trash_that_frees_some() {
 #[test]
 fn a_clone_in_the_trash_is_purged_early_only_if_its_original_is_there_too() {
     let mut rig = Rig::new();
-    rig.apply(Body::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
+    rig.apply(Command::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
     let (source, inode) = (rig.write_new(ROOT, "original", 1000), rig.create(ROOT, "clone").inode);
     let (source_grant, grant) = (rig.grant(source), rig.grant(inode));
     rig.op(Op::CloneRange { source, source_grant, source_offset: 0, inode, grant, offset: 0, len: 1000 }).unwrap();
@@ -326,7 +330,7 @@ fn fits(world: &World, free_bytes: u64) -> bool {
         liveness: Liveness::Live,
         free_bytes,
         total_bytes: 100_000,
-        roomiest_bytes: free_bytes,
+        most_free_bytes: free_bytes,
         writable: true,
         load: 0,
         place: Default::default(),
@@ -362,10 +366,10 @@ fn a_dissolving_stripe_becomes_coded_again_when_its_scheme_is_set_again() {
         world.want_replicas();
         world.dissolve();
         world.repair();
-        let resume = Body::Stripe(StripeCommand::Resume { stripe: world.members[3] });
+        let resume = Command::Stripe(StripeCommand::Resume { stripe: world.members[3] });
         assert_eq!(kind_of(world.rig.apply(resume.clone())), Some(ErrorKind::Stale));
         let scheme = Some(world.stripe().unwrap().scheme);
-        world.rig.apply(Body::SetCoding { chunks: world.members[..3].to_vec(), scheme }).unwrap();
+        world.rig.apply(Command::SetCoding { chunks: world.members[..3].to_vec(), scheme }).unwrap();
         world.rig.apply(resume).unwrap();
         world.rig.recount();
         let targets = |world: &World| [0, 1, 2, 3].map(|at| world.row(at).unwrap().target);
@@ -378,24 +382,24 @@ fn a_dissolving_stripe_becomes_coded_again_when_its_scheme_is_set_again() {
 #[test]
 fn safe_mode_counts_the_replicas_on_a_datanode_that_was_decommissioned_in_the_backup() {
     let (mut world, node, since) = (World::coded(rules::NEWEST), NodeId(99), Timestamp::default());
-    world.rig.apply(Body::PutDatanode { node, addr: "127.0.0.1:7099".parse().unwrap() }).unwrap();
-    let leaving = Duty::Decommissioning { since, chunks: 0, bytes: 0 };
-    for (before, after) in [(Duty::Serving, leaving), (leaving, Duty::Decommissioned { since })] {
-        world.rig.apply(Body::SetDuty { node, before, after }).unwrap();
+    world.rig.apply(Command::PutDatanode { node, addr: "127.0.0.1:7099".parse().unwrap() }).unwrap();
+    let leaving = AdminState::Decommissioning { since, chunks: 0, bytes: 0 };
+    for (before, after) in [(AdminState::Serving, leaving), (leaving, AdminState::Decommissioned { since })] {
+        world.rig.apply(Command::SetAdminState { node, before, after }).unwrap();
     }
     let ChunkRow { epoch, len, .. } = world.row(0).unwrap();
-    let found = Body::AddReplica { chunk: world.members[0], epoch, len, node };
+    let found = Command::AddReplica { chunk: world.members[0], epoch, len, node };
     assert_eq!(kind_of(world.rig.apply(found.clone())), Some(ErrorKind::NotPermitted));
     world.rig.state = restored(&world.back_up("backup"), "backup");
     world.rig.apply(found).unwrap();
     world.rig.recount();
-    assert!(matches!(rows::duty(&world.rig.state, node), Ok(Duty::Decommissioning { .. })));
+    assert!(matches!(rows::admin_state(&world.rig.state, node), Ok(AdminState::Decommissioning { .. })));
 }
 
 impl World {
     fn remove_datanode(&mut self, node: NodeId) {
-        let after = Duty::Removing { since: Timestamp::default(), chunks: 1, bytes: 1 };
-        self.rig.apply(Body::SetDuty { node, before: Duty::Serving, after }).unwrap();
+        let after = AdminState::Removing { since: Timestamp::default(), chunks: 1, bytes: 1 };
+        self.rig.apply(Command::SetAdminState { node, before: AdminState::Serving, after }).unwrap();
     }
 
     fn losses(&self, known: Known<'_>) -> Plan {
@@ -406,8 +410,10 @@ impl World {
     fn accept_losses(&mut self, known: Known<'_>) {
         loop {
             let Plan { without_data, with_data, drops, .. } = self.losses(known);
-            let write_offs =
-                without_data.into_iter().map(|(_, body)| body).chain(with_data.into_iter().map(|(_, body)| body));
+            let write_offs = without_data
+                .into_iter()
+                .map(|(_, command)| command)
+                .chain(with_data.into_iter().map(|(_, command)| command));
             let Some(command) = write_offs.chain(drops).next() else { return };
             self.rig.apply(command).unwrap();
             self.rig.recount();
@@ -430,7 +436,7 @@ fn a_loss_can_be_accepted_whatever_still_has_the_lost_file() {
         world.remove_datanode(NODES[3]);
         world.accept_losses(TWO_DOWN);
         assert_eq!(
-            crate::duty::due(&world.rig.state, Timestamp::default()).unwrap().len(),
+            crate::admin_state::due(&world.rig.state, Timestamp::default()).unwrap().len(),
             2,
             "both datanodes are empty"
         );
@@ -471,7 +477,7 @@ fn a_write_off_is_refused_if_the_chunk_has_got_a_replica_and_before_finalizing()
     for (rules, refusal) in [(rules::NEWEST, ErrorKind::Stale), (5, ErrorKind::NotSupported)] {
         let mut world = World::coded(rules);
         let (chunk, ChunkRow { epoch, len, replicas, .. }) = (world.members[0], world.row(0).unwrap());
-        world.rig.apply(Body::AddReplica { chunk, epoch, len, node: NODES[1] }).unwrap();
-        assert_eq!(kind_of(world.rig.apply(Body::WriteOff { chunk, epoch, replicas })), Some(refusal));
+        world.rig.apply(Command::AddReplica { chunk, epoch, len, node: NODES[1] }).unwrap();
+        assert_eq!(kind_of(world.rig.apply(Command::WriteOff { chunk, epoch, replicas })), Some(refusal));
     }
 }

@@ -1,14 +1,14 @@
 use dfs_meta::inspect::health::Known;
 use dfs_meta::machine::backup::*;
 use dfs_meta::machine::chunk_keys::ChunkKeys;
-use dfs_meta::machine::command::Body;
+use dfs_meta::machine::command::Command;
 use dfs_meta::state::rows::{self, BackupsRow, ChunkRow, ChunkState, NamenodeIds};
 use dfs_meta::state::view::MemoryView;
 use dfs_proto::msg::meta::Op;
 use dfs_proto::msg::node::ReplicaReport;
 use dfs_proto::{CapabilityKey, ChunkId, Epoch, ErrorKind, InodeId, NodeId, Timestamp};
 
-use crate::compaction::{self, Candidate, GatherPlan};
+use crate::compaction::{self, Candidate, CompactionPlan};
 use crate::reconcile::{self, Verdict};
 use crate::testing::{NODES, Rig, Watched, kind_of, name};
 
@@ -16,7 +16,7 @@ const ROOT: InodeId = InodeId::ROOT;
 const NOW: Timestamp = Timestamp { secs: 1_800_000_000, nanos: 0 };
 
 fn run(rig: &mut Rig, command: BackupCommand) -> Option<ErrorKind> {
-    kind_of(rig.apply(Body::Backup(command)))
+    kind_of(rig.apply(Command::Backup(command)))
 }
 
 fn begin(rig: &mut Rig, name: &str) -> Option<ErrorKind> {
@@ -65,9 +65,9 @@ fn begin_compaction(rig: &mut Rig, source: ChunkId) -> ChunkId {
     let ChunkRow { epoch, len, live_bytes, target, .. } = row(rig, source).unwrap();
     let live_bytes = live_bytes as u32;
     let candidate = Candidate { chunk: source, epoch, len, live_bytes, target, replicas: 3, short: false };
-    let GatherPlan { sources, pieces, .. } = compaction::plan(&rig.state, &[candidate]).unwrap().unwrap();
+    let CompactionPlan { sources, pieces, .. } = compaction::plan(&rig.state, &[candidate]).unwrap().unwrap();
     let chunk = rig.totals().next_chunk;
-    rig.apply(Body::BeginCompaction { sources, pieces, nodes: NODES[..3].to_vec() }).unwrap();
+    rig.apply(Command::BeginCompaction { sources, pieces, nodes: NODES[..3].to_vec() }).unwrap();
     chunk
 }
 
@@ -128,14 +128,14 @@ fn compaction_and_the_removal_of_a_snapshot_leave_a_pinned_chunk_with_all_its_re
     let chunk = begin_compaction(&mut rig, source);
     let compaction = rows::compaction(&rig.state, chunk).unwrap().unwrap();
     let extents = compaction::left(&rig.state, chunk, &compaction, 9).unwrap();
-    rig.apply(Body::Relocate { chunk, extents }).unwrap();
-    rig.apply(Body::EndCompaction { chunk }).unwrap();
+    rig.apply(Command::Relocate { chunk, extents }).unwrap();
+    rig.apply(Command::EndCompaction { chunk }).unwrap();
 
-    rig.apply(Body::TakeSnapshot { name: name("s"), mark: 1, late: 0, anyway: false }).unwrap();
+    rig.apply(Command::TakeSnapshot { name: name("s"), mark: 1, late: 0, anyway: false }).unwrap();
     rig.unlink(ROOT, "b", None).unwrap();
-    rig.apply(Body::RemoveSnapshot { name: name("s") }).unwrap();
-    let (keys, _) = dfs_meta::machine::past::needless(&rig.state, 99, &mut Default::default()).unwrap();
-    rig.apply(Body::ForgetPast { keys, swept: None }).unwrap();
+    rig.apply(Command::RemoveSnapshot { name: name("s") }).unwrap();
+    let (keys, _) = dfs_meta::machine::pre_images::needless(&rig.state, 99, &mut Default::default()).unwrap();
+    rig.apply(Command::ForgetPreImages { keys, swept: None }).unwrap();
     for chunk in [source, in_snapshot] {
         assert_eq!(row(&rig, chunk).map(|row| (row.live_bytes, row.target)), Some((0, 3)));
     }
@@ -150,7 +150,7 @@ fn a_restore_and_a_recovery_disable_s3_keys_and_expire_delegation_tokens() {
     let tokens = rig.mkdir(ROOT, ".hdfs-tokens").inode;
     let [token, other] = [tokens, ROOT].map(|directory| rig.create(directory, "file"));
     let from_backup = restored(&back_up(&mut rig, "b"), "b", NOW);
-    rig.apply(Body::Recover { survivor: NodeId(1), others: Vec::new() }).unwrap();
+    rig.apply(Command::Recover { survivor: NodeId(1), others: Vec::new() }).unwrap();
     for mut rig in [from_backup, rig] {
         rig.open_session();
         assert_eq!(rig.xattr_names(ROOT), ["trusted.dfs.s3-off.A", "trusted.dfs.s3-off.B", "user.other"]);
@@ -174,11 +174,11 @@ fn a_restore_replaces_the_key_of_block_tokens() {
 #[test]
 fn a_restore_ends_what_was_in_progress_and_keeps_the_older_backups() {
     let mut rig = Rig::new();
-    [1, 2].into_iter().for_each(|id| drop(rig.apply(Body::AdmitNamenode { node: NodeId(id), disk: id })));
+    [1, 2].into_iter().for_each(|id| drop(rig.apply(Command::AdmitNamenode { node: NodeId(id), disk: id })));
     let [old, source] = ["old", "source"].map(|name| write(&mut rig, name));
     back_up(&mut rig, "older");
     rig.unlink(ROOT, "old", None).unwrap();
-    let gathering = begin_compaction(&mut rig, source);
+    let compacting = begin_compaction(&mut rig, source);
     // A journal of a session that has ended, and one of a session that has not.
     let mut journals = Vec::new();
     for (file, ends) in [("left", true), ("held", false)] {
@@ -187,15 +187,15 @@ fn a_restore_ends_what_was_in_progress_and_keeps_the_older_backups() {
         rig.commit_at(inode, chunk, 0, 70, false).unwrap();
         journals.push(chunk);
         if ends {
-            rig.apply(Body::ExpireSessions { sessions: vec![rig.session] }).unwrap();
+            rig.apply(Command::ExpireSessions { sessions: vec![rig.session] }).unwrap();
             rig.open_session();
         }
     }
-    rig.apply(Body::RotateChunkKey { key: CapabilityKey { number: 2, secret: [2; 32] } }).unwrap();
+    rig.apply(Command::RotateChunkKey { key: CapabilityKey { number: 2, secret: [2; 32] } }).unwrap();
     let backup = back_up(&mut rig, "b");
 
     let after = restored(&backup, "b", NOW);
-    assert_eq!([old, gathering].map(|chunk| row(&after, chunk)), [row(&rig, old), None]);
+    assert_eq!([old, compacting].map(|chunk| row(&after, chunk)), [row(&rig, old), None]);
     assert_eq!(row(&after, source), row(&rig, source));
     for chunk in journals {
         let row = row(&after, chunk).unwrap();
@@ -295,7 +295,8 @@ fn replicas_that_moved_or_grew_after_the_backup_are_adopted() {
 fn a_restore_leaves_no_review_of_a_chunk_that_it_releases() {
     let mut rig = Rig::new();
     let policy = dfs_proto::msg::policy::Policy { replication: Some(3), ..Default::default() };
-    rig.apply(Body::Domain(dfs_meta::machine::domain::DomainCommand::SetPolicy { directory: ROOT, policy })).unwrap();
+    rig.apply(Command::Domain(dfs_meta::machine::domain::DomainCommand::SetPolicy { directory: ROOT, policy }))
+        .unwrap();
     let chunk = write(&mut rig, "a");
     back_up(&mut rig, "first");
     rig.unlink(ROOT, "a", None).unwrap();

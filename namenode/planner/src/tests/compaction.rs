@@ -1,26 +1,26 @@
 use dfs_meta::inspect::health::Known;
 use dfs_meta::inspect::query::file_info;
-use dfs_meta::machine::command::{Body, Event, Reply};
+use dfs_meta::machine::command::{Command, Event, Reply};
 use dfs_meta::state::rows::{self, ChunkRow, ChunkState};
 use dfs_proto::limits::RANGE_EXTENTS_MAX;
-use dfs_proto::msg::admin::{Duty, Liveness};
+use dfs_proto::msg::admin::{AdminState, Liveness};
 use dfs_proto::msg::meta::Op;
 use dfs_proto::msg::node::Piece;
 use dfs_proto::{ChunkId, Epoch, ErrorKind, Extent, InodeId, NodeId, SetAttr, SnapshotId, Timestamp, WireError};
 
 use crate::compaction::testing::candidates;
-use crate::compaction::{Candidate, GatherPlan, left, plan};
+use crate::compaction::{Candidate, CompactionPlan, left, plan};
 use crate::testing::{NODES, Rig, kind_of, name};
 
 /// Begins to compact the chunks, and returns the new one.
 fn begin(rig: &mut Rig, chunks: &[ChunkId]) -> ChunkId {
-    let GatherPlan { sources, pieces, .. } = planned(rig, chunks);
+    let CompactionPlan { sources, pieces, .. } = planned(rig, chunks);
     let chunk = rig.totals().next_chunk;
-    rig.apply(Body::BeginCompaction { sources, pieces, nodes: NODES[..3].to_vec() }).unwrap();
+    rig.apply(Command::BeginCompaction { sources, pieces, nodes: NODES[..3].to_vec() }).unwrap();
     chunk
 }
 
-fn planned(rig: &Rig, chunks: &[ChunkId]) -> GatherPlan {
+fn planned(rig: &Rig, chunks: &[ChunkId]) -> CompactionPlan {
     let candidate = |chunk: &ChunkId| {
         let ChunkRow { epoch, len, live_bytes, target, replicas, .. } = row(rig, *chunk).unwrap();
         let replicas = replicas.len() as u8;
@@ -32,7 +32,7 @@ fn planned(rig: &Rig, chunks: &[ChunkId]) -> GatherPlan {
 /// Relocates all remaining extents.
 fn relocate_all(rig: &mut Rig, chunk: ChunkId) -> Result<Reply, WireError> {
     let extents = left_of(rig, chunk);
-    rig.apply(Body::Relocate { chunk, extents })
+    rig.apply(Command::Relocate { chunk, extents })
 }
 
 fn left_of(rig: &Rig, chunk: ChunkId) -> Vec<(InodeId, u64)> {
@@ -60,20 +60,20 @@ fn what_lives_is_named_elsewhere_and_the_old_chunk_dies() {
     let (file, old) = mostly_dead(&mut rig, "a");
     let before = rig.attr(file);
     let new = begin(&mut rig, &[old]);
-    let gathering = row(&rig, new).unwrap();
-    assert_eq!((gathering.state, gathering.len, gathering.live_bytes), (ChunkState::Gathering, 100, 0));
+    let compacting = row(&rig, new).unwrap();
+    assert_eq!((compacting.state, compacting.len, compacting.live_bytes), (ChunkState::Compacting, 100, 0));
     relocate_all(&mut rig, new).unwrap();
 
     let extents = rig.extents(file);
     assert_eq!(extents[1], Extent { file_offset: 100, chunk: new, chunk_offset: 0, len: 100 });
     assert_eq!(rig.attr(file), before, "the file is what it was, its version and times with it");
     let sealed = row(&rig, new).unwrap();
-    assert_eq!((sealed.state, sealed.epoch, sealed.live_bytes), (ChunkState::Sealed, gathering.epoch, 100));
+    assert_eq!((sealed.state, sealed.epoch, sealed.live_bytes), (ChunkState::Sealed, compacting.epoch, 100));
     assert_eq!(row(&rig, old), None);
     let deleted = |event: &Event| matches!(event, Event::ChunkDeleted { chunk, .. } if *chunk == old);
     assert!(rig.events.iter().any(deleted), "its nodes are told");
 
-    rig.apply(Body::EndCompaction { chunk: new }).unwrap();
+    rig.apply(Command::EndCompaction { chunk: new }).unwrap();
     assert_eq!(rows::compactions(&rig.state).unwrap().len(), 0);
     assert_eq!(row(&rig, new), Some(sealed));
 }
@@ -118,10 +118,10 @@ fn what_has_changed_since_is_passed_over_and_what_has_come_is_found() {
     rig.set_attr(b, SetAttr { size_bytes: Some(0), ..SetAttr::default() }).unwrap();
     let before = (rig.extents(a).len(), rig.extents(c).len());
 
-    rig.apply(Body::Relocate { chunk: new, extents: planned }).unwrap();
+    rig.apply(Command::Relocate { chunk: new, extents: planned }).unwrap();
     let rest = left_of(&rig, new);
     assert_eq!(rest.len(), 2, "the front of what a has left, and the clone: {rest:?}");
-    rig.apply(Body::Relocate { chunk: new, extents: rest }).unwrap();
+    rig.apply(Command::Relocate { chunk: new, extents: rest }).unwrap();
     assert_eq!(row(&rig, old_a), None);
     assert_eq!((rig.extents(a).len(), rig.extents(c).len()), before);
     assert_eq!(rig.extents(c), [Extent { file_offset: 0, chunk: new, chunk_offset: 50, len: 30 }]);
@@ -135,39 +135,42 @@ fn a_chunk_that_is_given_up_goes_and_leaves_everything_as_it_was() {
     let (file, old) = mostly_dead(&mut rig, "a");
     let (extents, chunks) = (rig.extents(file), rig.totals().counts);
     let new = begin(&mut rig, &[old]);
-    rig.apply(Body::EndCompaction { chunk: new }).unwrap();
+    rig.apply(Command::EndCompaction { chunk: new }).unwrap();
     let deleted = |event: &Event| matches!(event, Event::ChunkDeleted { chunk, .. } if *chunk == new);
     assert!(rig.events.iter().any(deleted));
     assert_eq!((rig.extents(file), rig.totals().counts), (extents, chunks));
-    assert_eq!(kind_of(rig.apply(Body::Relocate { chunk: new, extents: vec![(file, 200)] })), Some(ErrorKind::Stale));
+    assert_eq!(
+        kind_of(rig.apply(Command::Relocate { chunk: new, extents: vec![(file, 200)] })),
+        Some(ErrorKind::Stale)
+    );
     let before = rig.state.clone();
-    rig.apply(Body::EndCompaction { chunk: new }).unwrap();
+    rig.apply(Command::EndCompaction { chunk: new }).unwrap();
     assert_eq!(rig.state, before);
     // Its ID is not reused, so a late replica is known to be obsolete.
     assert!(rig.totals().next_chunk > new);
 }
 
 #[test]
-fn nobody_writes_to_a_chunk_that_is_gathered_and_its_nodes_cannot_leave() {
+fn nobody_writes_to_a_chunk_that_is_compacted_and_its_nodes_cannot_leave() {
     let mut rig = Rig::new();
     let (file, old) = mostly_dead(&mut rig, "a");
     let new = begin(&mut rig, &[old]);
     assert_eq!(kind_of(rig.commit_at(file, new, 0, 100, false)), Some(ErrorKind::StaleEpoch));
-    for body in [
-        Body::AddReplica { chunk: new, epoch: Epoch::FIRST, len: 100, node: NODES[3] },
-        Body::DropReplica { chunk: new, epoch: Epoch::FIRST, node: NODES[0] },
-        Body::CutChunk { chunk: new, epoch: Epoch::FIRST, len: 5, replicas: NODES[..3].to_vec() },
+    for command in [
+        Command::AddReplica { chunk: new, epoch: Epoch::FIRST, len: 100, node: NODES[3] },
+        Command::DropReplica { chunk: new, epoch: Epoch::FIRST, node: NODES[0] },
+        Command::CutChunk { chunk: new, epoch: Epoch::FIRST, len: 5, replicas: NODES[..3].to_vec() },
     ] {
-        assert_eq!(kind_of(rig.apply(body)), Some(ErrorKind::StaleEpoch));
+        assert_eq!(kind_of(rig.apply(command)), Some(ErrorKind::StaleEpoch));
     }
     // Leave no other chunk on these datanodes.
     rig.unlink(InodeId::ROOT, "a", None).unwrap();
     let since = Timestamp { secs: 1000, nanos: 0 };
-    let leaving = Duty::Decommissioning { since, chunks: 1, bytes: 100 };
-    rig.apply(Body::SetDuty { node: NODES[0], before: Duty::Serving, after: leaving }).unwrap();
-    let leave = Body::SetDuty { node: NODES[0], before: leaving, after: Duty::Decommissioned { since } };
+    let leaving = AdminState::Decommissioning { since, chunks: 1, bytes: 100 };
+    rig.apply(Command::SetAdminState { node: NODES[0], before: AdminState::Serving, after: leaving }).unwrap();
+    let leave = Command::SetAdminState { node: NODES[0], before: leaving, after: AdminState::Decommissioned { since } };
     assert_eq!(kind_of(rig.apply(leave.clone())), Some(ErrorKind::NotEmpty));
-    rig.apply(Body::EndCompaction { chunk: new }).unwrap();
+    rig.apply(Command::EndCompaction { chunk: new }).unwrap();
     rig.apply(leave).unwrap();
 }
 
@@ -177,23 +180,23 @@ fn a_compaction_that_cannot_be_is_refused() {
     let (_, old) = mostly_dead(&mut rig, "a");
     let (_, cut) = mostly_dead(&mut rig, "b");
     let (_, busy) = mostly_dead(&mut rig, "c");
-    let GatherPlan { sources, pieces, .. } = planned(&rig, &[old]);
+    let CompactionPlan { sources, pieces, .. } = planned(&rig, &[old]);
     let [piece] = pieces[..] else { panic!("{pieces:?}") };
     let cut_row = row(&rig, cut).unwrap();
-    rig.apply(Body::CutChunk { chunk: cut, epoch: cut_row.epoch, len: 500, replicas: cut_row.replicas }).unwrap();
+    rig.apply(Command::CutChunk { chunk: cut, epoch: cut_row.epoch, len: 500, replicas: cut_row.replicas }).unwrap();
     let open = rig.allocate(1)[0];
     let target = begin(&mut rig, &[busy]);
-    let leaving = Duty::Maintenance { until: Timestamp { secs: 9999, nanos: 0 } };
-    rig.apply(Body::SetDuty { node: NODES[3], before: Duty::Serving, after: leaving }).unwrap();
+    let leaving = AdminState::Maintenance { until: Timestamp { secs: 9999, nanos: 0 } };
+    rig.apply(Command::SetAdminState { node: NODES[3], before: AdminState::Serving, after: leaving }).unwrap();
 
     let at = |rig: &Rig, chunk| (chunk, row(rig, chunk).unwrap().epoch);
     let (three, state) = (NODES[..3].to_vec(), rig.state.clone());
-    let with = |sources: &[(ChunkId, Epoch)], pieces: &[Piece], nodes: &[NodeId]| Body::BeginCompaction {
+    let with = |sources: &[(ChunkId, Epoch)], pieces: &[Piece], nodes: &[NodeId]| Command::BeginCompaction {
         sources: sources.to_vec(),
         pieces: pieces.to_vec(),
         nodes: nodes.to_vec(),
     };
-    for (body, kind) in [
+    for (command, kind) in [
         (with(&[], &pieces, &three), ErrorKind::Malformed),
         (with(&sources, &[], &three), ErrorKind::Malformed),
         (with(&[sources[0]; 2], &pieces, &three), ErrorKind::Malformed),
@@ -213,11 +216,11 @@ fn a_compaction_that_cannot_be_is_refused() {
         (with(&sources, &pieces, &[NODES[0], NODES[1], NodeId(99)]), ErrorKind::Unavailable),
         (with(&sources, &pieces, &[NODES[0], NODES[1], NODES[3]]), ErrorKind::Unavailable),
     ] {
-        assert_eq!(kind_of(rig.apply(body.clone())), Some(kind), "{body:?}");
+        assert_eq!(kind_of(rig.apply(command.clone())), Some(kind), "{command:?}");
     }
     assert_eq!(rig.state, state);
     let many = vec![(InodeId::ROOT, 1); RANGE_EXTENTS_MAX + 1];
-    assert_eq!(kind_of(rig.apply(Body::Relocate { chunk: target, extents: many })), Some(ErrorKind::Malformed));
+    assert_eq!(kind_of(rig.apply(Command::Relocate { chunk: target, extents: many })), Some(ErrorKind::Malformed));
     rig.apply(with(&sources, &pieces, &three)).unwrap();
 }
 
@@ -225,7 +228,7 @@ fn a_compaction_that_cannot_be_is_refused() {
 fn a_snapshot_names_the_new_place_as_well_and_keeps_nothing_of_the_old() {
     let mut rig = Rig::new();
     let (file, old) = mostly_dead(&mut rig, "a");
-    rig.apply(Body::TakeSnapshot { name: name("s"), mark: 0, late: 0, anyway: false }).unwrap();
+    rig.apply(Command::TakeSnapshot { name: name("s"), mark: 0, late: 0, anyway: false }).unwrap();
     let new = begin(&mut rig, &[old]);
     relocate_all(&mut rig, new).unwrap();
     assert_eq!(row(&rig, old), None);
@@ -239,7 +242,7 @@ fn a_snapshot_names_the_new_place_as_well_and_keeps_nothing_of_the_old() {
 fn a_chunk_of_which_snapshots_keep_something_is_no_source() {
     let mut rig = Rig::new();
     let (_, old) = mostly_dead(&mut rig, "a");
-    rig.apply(Body::TakeSnapshot { name: name("s"), mark: 0, late: 0, anyway: false }).unwrap();
+    rig.apply(Command::TakeSnapshot { name: name("s"), mark: 0, late: 0, anyway: false }).unwrap();
     let found = |rig: &Rig| -> Vec<ChunkId> {
         let candidates = candidates(&rig.state, Known::ALL_WELL, 3, 9).unwrap();
         candidates.iter().map(|candidate| candidate.chunk).collect()

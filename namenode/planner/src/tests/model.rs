@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use dfs_meta::machine::command::{Body, Command, Outcome, Reply};
+use dfs_meta::machine::command::{Command, Outcome, Reply, StampedCommand};
 use dfs_meta::machine::hashes;
 use dfs_meta::state::rows::{self, RECLAIM_QUEUE};
 use dfs_meta::state::view::MemoryView;
@@ -13,7 +13,7 @@ use dfs_proto::msg::node::Piece;
 use dfs_proto::{ChunkId, Extent, FileKind, Grant, InodeId, NodeId, SetAttr, XattrMode, XattrValue};
 use proptest::prelude::*;
 
-use crate::compaction::{self, Candidate, GatherPlan};
+use crate::compaction::{self, Candidate, CompactionPlan};
 use crate::testing::{NODES, Rig, acl, name, xattr_name};
 
 /// Few files grow beyond this, so that comparing stays cheap and writes are often adjacent.
@@ -51,7 +51,7 @@ enum Step {
     /// Truncates a sealed chunk by a part of its length, in 256ths.
     Cut(usize, u8),
     /// Begins to compact some consecutive sealed chunks.
-    Gather(usize, usize),
+    Compact(usize, usize),
     /// Relocates this many extents of a compaction, or ends it if there are none.
     Relocate(usize, usize),
     EndCompaction(usize),
@@ -182,7 +182,7 @@ struct System {
     /// Content seen under each version of each inode.
     versions: BTreeMap<(InodeId, u64), Vec<u8>>,
     /// The bytes of the chunks that compactions have written.
-    gathered: BTreeMap<ChunkId, Vec<u8>>,
+    compacted: BTreeMap<ChunkId, Vec<u8>>,
 }
 
 /// The byte at an offset of a chunk, as if a client had written it there.
@@ -211,12 +211,12 @@ impl System {
     fn op(&mut self, op: Option<Op>) -> bool {
         let Some(op) = op else { return false };
         let ends_session = op == Op::CloseSession;
-        let body = self.rig.client(op, Vec::new());
-        let first = self.rig.apply(body.clone());
+        let command = self.rig.client(op, Vec::new());
+        let first = self.rig.apply(command.clone());
         if !ends_session {
             let state = self.rig.state.clone();
             let kinds = |outcome: Outcome| outcome.map_err(|error| error.kind);
-            assert_eq!(kinds(self.rig.apply(body)), kinds(first.clone()));
+            assert_eq!(kinds(self.rig.apply(command)), kinds(first.clone()));
             assert!(self.rig.state == state, "a retry changed something");
         }
         first.is_ok()
@@ -237,8 +237,8 @@ impl System {
 
     /// Runs one command that may handle only a part of its range, and returns the length that it has handled.
     fn ranged(&mut self, inode: InodeId, op: impl FnOnce(Grant) -> Op) -> usize {
-        let body = self.rig.client(op(self.rig.grant(inode)), Vec::new());
-        match self.rig.apply(body) {
+        let command = self.rig.client(op(self.rig.grant(inode)), Vec::new());
+        match self.rig.apply(command) {
             Ok(Reply::Op(OpReply::Ranged { done_bytes, .. })) => done_bytes as usize,
             other => panic!("{other:?}"),
         }
@@ -271,12 +271,12 @@ impl System {
 
     /// The byte that the datanodes have at this offset.
     fn byte(&self, chunk: ChunkId, offset: u32) -> u8 {
-        self.gathered.get(&chunk).map_or_else(|| byte(chunk, offset), |bytes| bytes[offset as usize])
+        self.compacted.get(&chunk).map_or_else(|| byte(chunk, offset), |bytes| bytes[offset as usize])
     }
 
     /// Begins a compaction of sealed chunks as the leader would, although they may have more live bytes than it would
     /// accept.
-    fn gather(&mut self, pick: usize, count: usize) {
+    fn compact(&mut self, pick: usize, count: usize) {
         let busy = rows::compactions(&self.rig.state).unwrap();
         let lost = rows::lost_ends(&self.rig.state).unwrap();
         let mut chosen = Vec::new();
@@ -297,7 +297,7 @@ impl System {
         })
         .unwrap();
         let chosen: Vec<_> = chosen.iter().copied().cycle().skip(pick % 7).take(count.min(chosen.len())).collect();
-        let Some(GatherPlan { sources, pieces, target, .. }) = compaction::plan(&self.rig.state, &chosen).unwrap()
+        let Some(CompactionPlan { sources, pieces, target, .. }) = compaction::plan(&self.rig.state, &chosen).unwrap()
         else {
             return;
         };
@@ -307,21 +307,21 @@ impl System {
             let source = sources[usize::from(*source)].0;
             bytes.extend((*offset..offset + len).map(|at| self.byte(source, at)));
         }
-        self.gathered.insert(chunk, bytes);
+        self.compacted.insert(chunk, bytes);
         let nodes = NODES[..usize::from(target).min(NODES.len())].to_vec();
-        self.rig.apply(Body::BeginCompaction { sources, pieces, nodes }).unwrap();
+        self.rig.apply(Command::BeginCompaction { sources, pieces, nodes }).unwrap();
     }
 
     fn relocate(&mut self, pick: usize, limit: usize) {
         let Some((chunk, row)) = self.compaction(pick) else { return };
         let extents = compaction::left(&self.rig.state, chunk, &row, limit).unwrap();
         let len = rows::chunk(&self.rig.state, chunk).unwrap().unwrap().len;
-        match self.rig.apply(Body::Relocate { chunk, extents: extents.clone() }) {
+        match self.rig.apply(Command::Relocate { chunk, extents: extents.clone() }) {
             Ok(_) => assert!(!extents.is_empty()),
             // No extent is left, or all of them lie beyond a truncated end.
             Err(_) => {
                 assert!(extents.is_empty() || u64::from(len) < row.bytes(), "{extents:?} cannot be relocated");
-                self.rig.apply(Body::EndCompaction { chunk }).unwrap();
+                self.rig.apply(Command::EndCompaction { chunk }).unwrap();
             }
         }
     }
@@ -400,7 +400,7 @@ impl System {
         if in_order {
             assert!(self.op(Some(Op::CloseSession)));
         } else {
-            self.rig.apply(Body::ExpireSessions { sessions: vec![session] }).unwrap();
+            self.rig.apply(Command::ExpireSessions { sessions: vec![session] }).unwrap();
         }
         self.open = None;
         self.rig.open_session();
@@ -593,33 +593,33 @@ fn take(system: &mut System, model: &mut Model, step: &Step) {
         }
         Step::Reclaim(extents_max) => {
             let inodes = rows::orphans(&system.rig.state, RECLAIM_QUEUE, 99).unwrap();
-            system.rig.apply(Body::Reclaim { inodes, extents_max: *extents_max }).unwrap();
+            system.rig.apply(Command::Reclaim { inodes, extents_max: *extents_max }).unwrap();
         }
         Step::DropReplica(chunk, node) => {
             if let Some((chunk, row)) = system.sealed(*chunk).filter(|(_, row)| row.replicas.len() > 1) {
                 let node = row.replicas[node % row.replicas.len()];
-                system.rig.apply(Body::DropReplica { chunk, epoch: row.epoch, node }).unwrap();
+                system.rig.apply(Command::DropReplica { chunk, epoch: row.epoch, node }).unwrap();
             }
         }
         // The files' extents stay the same, although some of their bytes can no longer be read.
         Step::Cut(chunk, part) => {
             if let Some((chunk, row)) = system.sealed(*chunk).filter(|(_, row)| row.len > 0) {
                 let len = (u64::from(row.len) * u64::from(*part) / 256) as u32;
-                let cut = Body::CutChunk { chunk, epoch: row.epoch, len, replicas: row.replicas };
+                let cut = Command::CutChunk { chunk, epoch: row.epoch, len, replicas: row.replicas };
                 system.rig.apply(cut).unwrap();
             }
         }
-        Step::Gather(pick, count) => system.gather(*pick, *count),
+        Step::Compact(pick, count) => system.compact(*pick, *count),
         Step::Relocate(pick, limit) => system.relocate(*pick, *limit),
         Step::EndCompaction(pick) => {
             if let Some((chunk, _)) = system.compaction(*pick) {
-                system.rig.apply(Body::EndCompaction { chunk }).unwrap();
+                system.rig.apply(Command::EndCompaction { chunk }).unwrap();
             }
         }
         Step::AddReplica(chunk, node) => {
             if let Some((chunk, row)) = system.sealed(*chunk) {
                 let node: NodeId = NODES[node % NODES.len()];
-                system.rig.apply(Body::AddReplica { chunk, epoch: row.epoch, len: row.len, node }).unwrap();
+                system.rig.apply(Command::AddReplica { chunk, epoch: row.epoch, len: row.len, node }).unwrap();
             }
         }
     }
@@ -678,14 +678,14 @@ fn any_step() -> impl Strategy<Value = Step> {
         1 => any::<(usize, usize)>().prop_map(|(chunk, node)| Step::DropReplica(chunk, node)),
         1 => any::<(usize, usize)>().prop_map(|(chunk, node)| Step::AddReplica(chunk, node)),
         1 => any::<(usize, u8)>().prop_map(|(chunk, part)| Step::Cut(chunk, part)),
-        3 => (any::<usize>(), 1usize..4).prop_map(|(pick, count)| Step::Gather(pick, count)),
+        3 => (any::<usize>(), 1usize..4).prop_map(|(pick, count)| Step::Compact(pick, count)),
         6 => (any::<usize>(), 1usize..6).prop_map(|(pick, limit)| Step::Relocate(pick, limit)),
         1 => any::<usize>().prop_map(Step::EndCompaction),
     ]
 }
 
 /// Applies a log in batches, cycling through the given lengths.
-fn replay(log: &[Command], lengths: &[usize]) -> (MemoryView, Vec<Outcome>) {
+fn replay(log: &[StampedCommand], lengths: &[usize]) -> (MemoryView, Vec<Outcome>) {
     let (mut state, mut outcomes, mut rest) = (MemoryView::new(), Vec::new(), log);
     for length in lengths.iter().cycle() {
         if rest.is_empty() {
@@ -713,7 +713,7 @@ proptest! {
             rig: Rig::new(),
             open: None,
             versions: BTreeMap::new(),
-            gathered: BTreeMap::new(),
+            compacted: BTreeMap::new(),
         };
         let mut model = Model::default();
         for step in seed_steps().iter().chain(&steps) {

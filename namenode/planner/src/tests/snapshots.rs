@@ -1,14 +1,14 @@
 use std::collections::BTreeMap;
 
-use dfs_meta::machine::command::Body;
-use dfs_meta::machine::past::*;
+use dfs_meta::machine::command::Command;
+use dfs_meta::machine::pre_images::*;
 use dfs_meta::state::rows::{self, InodeRow};
 use dfs_meta::state::view::{MemoryView, Table, View};
 use dfs_proto::msg::meta::{NewNode, Op, RenameMode};
 use dfs_proto::{ChunkId, Extent, InodeId, SetAttr, SnapshotId};
 use proptest::prelude::*;
 
-use crate::compaction::{Candidate, GatherPlan, left, plan};
+use crate::compaction::{Candidate, CompactionPlan, left, plan};
 use crate::testing::{NODES, Rig, Watched, name};
 
 const ROOT: InodeId = InodeId::ROOT;
@@ -19,9 +19,9 @@ type Tree = BTreeMap<String, (InodeId, InodeRow, Vec<(Vec<u8>, Vec<u8>)>, BTreeM
 type Byte = (ChunkId, u32);
 
 /// Maps the bytes of compacted chunks to their origins.
-type Gathered = BTreeMap<Byte, Byte>;
+type Compacted = BTreeMap<Byte, Byte>;
 
-fn tree_in(view: &dyn View, gathered: &Gathered) -> Tree {
+fn tree_in(view: &dyn View, compacted: &Compacted) -> Tree {
     let (mut found, mut open) = (Tree::new(), vec![(String::new(), ROOT)]);
     while let Some((path, inode)) = open.pop() {
         let row = rows::inode(view, inode).unwrap().unwrap();
@@ -39,7 +39,7 @@ fn tree_in(view: &dyn View, gathered: &Gathered) -> Tree {
         for extent in rows::extents_touching(view, row.span(inode), 0, u64::MAX).unwrap() {
             for at in 0..extent.len {
                 let byte = (extent.chunk, extent.chunk_offset + at);
-                let first = gathered.get(&byte).copied().unwrap_or(byte);
+                let first = compacted.get(&byte).copied().unwrap_or(byte);
                 assert_eq!(bytes.insert(extent.file_offset + u64::from(at), first), None, "two extents for one byte");
             }
         }
@@ -49,7 +49,7 @@ fn tree_in(view: &dyn View, gathered: &Gathered) -> Tree {
 }
 
 fn take(rig: &mut Rig, text: &str) -> SnapshotId {
-    rig.apply(Body::TakeSnapshot { name: name(text), mark: 0, late: 0, anyway: false }).unwrap();
+    rig.apply(Command::TakeSnapshot { name: name(text), mark: 0, late: 0, anyway: false }).unwrap();
     rows::snapshots_row(&rig.state).unwrap().unwrap().last
 }
 
@@ -62,7 +62,7 @@ fn sweep(rig: &mut Rig) -> usize {
         let view = Watched::new(&rig.state);
         (keys, is_last) = needless(&view, 4, &mut swept).unwrap();
         rows_read += view.rows.get();
-        rig.apply(Body::ForgetPast { keys, swept: removed.filter(|_| is_last) }).unwrap();
+        rig.apply(Command::ForgetPreImages { keys, swept: removed.filter(|_| is_last) }).unwrap();
     }
     let (missed, _) = needless(&rig.state, usize::MAX, &mut Swept::everything()).unwrap();
     assert!(missed.is_empty(), "a scan of all past rows finds more: {missed:02x?}");
@@ -71,11 +71,11 @@ fn sweep(rig: &mut Rig) -> usize {
 }
 
 fn remove(rig: &mut Rig, text: &str) {
-    rig.apply(Body::RemoveSnapshot { name: name(text) }).unwrap();
+    rig.apply(Command::RemoveSnapshot { name: name(text) }).unwrap();
 }
 
 /// Compacts the live bytes of all chunks in which snapshots keep nothing, and relocates the files' extents.
-fn gather(rig: &mut Rig, gathered: &mut Gathered) {
+fn compact(rig: &mut Rig, compacted: &mut Compacted) {
     let kept: Vec<ChunkId> = rows::kept(&rig.state).unwrap().into_iter().map(|(chunk, _)| chunk).collect();
     let mut found = Vec::new();
     rows::chunks(&rig.state, &mut |chunk, row| {
@@ -86,19 +86,19 @@ fn gather(rig: &mut Rig, gathered: &mut Gathered) {
         }
     })
     .unwrap();
-    let Some(GatherPlan { sources, pieces, .. }) = plan(&rig.state, &found).unwrap() else { return };
+    let Some(CompactionPlan { sources, pieces, .. }) = plan(&rig.state, &found).unwrap() else { return };
     let (chunk, mut at) = (rig.totals().next_chunk, 0);
     for piece in &pieces {
         for byte in 0..piece.len {
             let from = (sources[usize::from(piece.source)].0, piece.offset + byte);
-            gathered.insert((chunk, at + byte), gathered.get(&from).copied().unwrap_or(from));
+            compacted.insert((chunk, at + byte), compacted.get(&from).copied().unwrap_or(from));
         }
         at += piece.len;
     }
-    rig.apply(Body::BeginCompaction { sources, pieces, nodes: NODES[..3].to_vec() }).unwrap();
+    rig.apply(Command::BeginCompaction { sources, pieces, nodes: NODES[..3].to_vec() }).unwrap();
     let extents = left(&rig.state, chunk, &rows::compaction(&rig.state, chunk).unwrap().unwrap(), 99).unwrap();
-    rig.apply(Body::Relocate { chunk, extents }).unwrap();
-    rig.apply(Body::EndCompaction { chunk }).unwrap();
+    rig.apply(Command::Relocate { chunk, extents }).unwrap();
+    rig.apply(Command::EndCompaction { chunk }).unwrap();
 }
 
 fn rows_in(state: &MemoryView, wanted: Table) -> usize {
@@ -144,7 +144,7 @@ enum Step {
     Take,
     RemoveSnapshot(usize),
     Sweep,
-    Gather,
+    Compact,
     /// Clones from one file into another.
     Clone {
         from: (bool, usize),
@@ -166,7 +166,7 @@ fn step() -> impl Strategy<Value = Step> {
         2 => Just(Step::Take),
         1 => (0..4usize).prop_map(Step::RemoveSnapshot),
         1 => Just(Step::Sweep),
-        2 => Just(Step::Gather),
+        2 => Just(Step::Compact),
         2 => (place(), place(), 0..30u64).prop_map(|(from, to, at)| Step::Clone { from, to, at }),
     ]
 }
@@ -177,7 +177,7 @@ fn run(
     directory: InodeId,
     step: &Step,
     taken: &mut Vec<(SnapshotId, MemoryView)>,
-    gathered: &mut Gathered,
+    compacted: &mut Compacted,
 ) {
     let place = |(in_directory, number): (bool, usize)| {
         (if in_directory { directory } else { ROOT }, name(["a", "ab", "abc"][number]))
@@ -233,7 +233,7 @@ fn run(
         Step::RemoveSnapshot(number) if number < taken.len() => {
             let (snapshot, _) = taken.remove(number);
             let name = rows::snapshot(&rig.state, snapshot).unwrap().unwrap().name;
-            rig.apply(Body::RemoveSnapshot { name }).unwrap();
+            rig.apply(Command::RemoveSnapshot { name }).unwrap();
         }
         Step::RemoveSnapshot(_) => {}
         Step::Sweep => {
@@ -241,9 +241,9 @@ fn run(
             // Nothing that no snapshot needs may remain.
             let mut needed: Vec<ChunkId> = Vec::new();
             for (snapshot, _) in taken {
-                let past = Past::open(&rig.state, *snapshot).map_err(|_| "gone").unwrap();
+                let snapshot_view = SnapshotView::open(&rig.state, *snapshot).map_err(|_| "gone").unwrap();
                 needed.extend(
-                    tree_in(&past, &Gathered::new())
+                    tree_in(&snapshot_view, &Compacted::new())
                         .values()
                         .flat_map(|(.., bytes)| bytes.values())
                         .map(|(chunk, _)| chunk),
@@ -253,7 +253,7 @@ fn run(
                 assert!(needed.contains(&chunk), "chunk {chunk} is kept for no snapshot");
             }
         }
-        Step::Gather => gather(rig, gathered),
+        Step::Compact => compact(rig, compacted),
         Step::Clone { from, to, at } => {
             if let Some((source, inode)) = find(rig, from).zip(find(rig, to)) {
                 let (source_grant, grant) = (rig.grant(source), rig.grant(inode));
@@ -279,25 +279,25 @@ proptest! {
     fn a_snapshot_shows_the_tree_as_it_was(steps in prop::collection::vec(step(), 1..60), upgrade_at in 0..30usize) {
         let mut rig = Rig::under_rules(4);
         let directory = rig.mkdir(ROOT, "d").inode;
-        let (mut taken, mut gathered) = (Vec::new(), Gathered::new());
+        let (mut taken, mut compacted) = (Vec::new(), Compacted::new());
         for (number, step) in steps.iter().enumerate() {
             if number == upgrade_at.saturating_sub(15) {
-                prop_assert_eq!(rows_in(&rig.state, Table::PastIndex), 0);
-                rig.apply(Body::SetRules(5)).unwrap();
+                prop_assert_eq!(rows_in(&rig.state, Table::PreImageIndex), 0);
+                rig.apply(Command::SetRules(5)).unwrap();
             }
-            run(&mut rig, directory, step, &mut taken, &mut gathered);
+            run(&mut rig, directory, step, &mut taken, &mut compacted);
             for (snapshot, then) in &taken {
-                let seen = tree_in(&Past::open(&rig.state, *snapshot).map_err(|_| "gone").unwrap(), &gathered);
-                prop_assert_eq!(seen, tree_in(then, &gathered), "{:?} after {:?}", snapshot, step);
+                let seen = tree_in(&SnapshotView::open(&rig.state, *snapshot).map_err(|_| "gone").unwrap(), &compacted);
+                prop_assert_eq!(seen, tree_in(then, &compacted), "{:?} after {:?}", snapshot, step);
             }
         }
         // Removing all snapshots must leave none of their rows.
         for (snapshot, _) in taken {
             let name = rows::snapshot(&rig.state, snapshot).unwrap().unwrap().name;
-            rig.apply(Body::RemoveSnapshot { name }).unwrap();
+            rig.apply(Command::RemoveSnapshot { name }).unwrap();
         }
         sweep(&mut rig);
-        prop_assert_eq!((rows_in(&rig.state, Table::Past), rows_in(&rig.state, Table::Kept)), (0, 0));
+        prop_assert_eq!((rows_in(&rig.state, Table::PreImages), rows_in(&rig.state, Table::Kept)), (0, 0));
         prop_assert_eq!(rows::snapshots_row(&rig.state).unwrap().map_or(0, |row| row.kept_bytes), 0);
     }
 }
@@ -308,9 +308,9 @@ fn rows_are_read_backwards_as_well() {
     let file = rig.write_scattered(ROOT, "f", 9);
     let snapshot = take(&mut rig, "s");
     rig.set_attr(file, SetAttr { size_bytes: Some(35), ..SetAttr::default() }).unwrap();
-    let past = Past::open(&rig.state, snapshot).map_err(|_| "gone").unwrap();
-    let (mut ends, span) = (Vec::new(), rows::inode(&past, file).unwrap().unwrap().span(file));
-    rows::extents_back(&past, span, 50, &mut |extent| {
+    let snapshot_view = SnapshotView::open(&rig.state, snapshot).map_err(|_| "gone").unwrap();
+    let (mut ends, span) = (Vec::new(), rows::inode(&snapshot_view, file).unwrap().unwrap().span(file));
+    rows::extents_back(&snapshot_view, span, 50, &mut |extent| {
         ends.push(extent.file_end());
         true
     })
@@ -323,12 +323,12 @@ fn what_is_new_since_a_snapshot_costs_it_one_row_each() {
     let mut rig = Rig::new();
     take(&mut rig, "s");
     let directory = rig.mkdir(ROOT, "new").inode;
-    let before = rows_in(&rig.state, Table::Past);
+    let before = rows_in(&rig.state, Table::PreImages);
     for text in ["a", "b", "c", "d"] {
         let file = rig.write_new(directory, text, 100);
         rig.set_xattr(file, "user.x", b"1").unwrap();
     }
-    assert_eq!(rows_in(&rig.state, Table::Past) - before, 4);
+    assert_eq!(rows_in(&rig.state, Table::PreImages) - before, 4);
     // Nothing of it is kept when it is removed.
     rig.unlink(directory, "a", None).unwrap();
     assert_eq!(rows_in(&rig.state, Table::Kept), 0);
@@ -341,14 +341,14 @@ fn names_that_come_and_go_leave_no_note() {
     let mut left = || {
         rig.write_new(ROOT, "spool", 100);
         rig.unlink(ROOT, "spool", None).unwrap();
-        rows_in(&rig.state, Table::Past)
+        rows_in(&rig.state, Table::PreImages)
     };
     // The one pre-image is that of the changed directory.
     assert_eq!((left(), left()), (1, 1));
 }
 
 #[test]
-fn removing_a_snapshot_does_not_read_the_past_rows_of_others() {
+fn removing_a_snapshot_does_not_read_the_pre_images_of_others() {
     let rows_read = |rules, other_rows| {
         let mut rig = Rig::under_rules(rules);
         let small = rig.write_new(ROOT, "small", 10);
@@ -372,7 +372,7 @@ fn removing_a_snapshot_does_not_read_the_past_rows_of_others() {
 }
 
 #[test]
-fn after_an_upgrade_only_the_removal_of_an_older_snapshot_reads_all_past_rows() {
+fn after_an_upgrade_only_the_removal_of_an_older_snapshot_reads_all_pre_images() {
     let rows_read = |extents: u32| {
         let mut rig = Rig::under_rules(4);
         let large = rig.write_scattered(ROOT, "large", extents);
@@ -381,7 +381,7 @@ fn after_an_upgrade_only_the_removal_of_an_older_snapshot_reads_all_past_rows() 
         while rig.attr(large).size_bytes > 0 {
             rig.set_attr(large, SetAttr { size_bytes: Some(0), ..SetAttr::default() }).unwrap();
         }
-        rig.apply(Body::SetRules(5)).unwrap();
+        rig.apply(Command::SetRules(5)).unwrap();
         take(&mut rig, "new");
         rig.mkdir(ROOT, "d");
         ["new", "older"].map(|text| {
@@ -413,7 +413,7 @@ fn fsck_finds_a_missing_index_entry() {
     let mut rig = Rig::new();
     take(&mut rig, "s");
     rig.mkdir(ROOT, "d");
-    let (table, key, _) = rig.state.rows().filter(|(table, ..)| *table == Table::PastIndex).last().unwrap();
+    let (table, key, _) = rig.state.rows().filter(|(table, ..)| *table == Table::PreImageIndex).last().unwrap();
     let gone = dfs_meta::state::view::Change { table, key: key.to_vec(), value: None };
     rig.state.write(vec![gone]);
     assert_eq!(

@@ -2,7 +2,7 @@ use std::collections::BTreeSet;
 
 use dfs_meta::inspect::health::{Known, exposure, margin};
 use dfs_meta::machine::backup::BackupCommand;
-use dfs_meta::machine::command::Body;
+use dfs_meta::machine::command::Command;
 use dfs_meta::machine::stripes::*;
 use dfs_meta::state::rows::{self, ChunkRow, CodingRow, StripeList, StripeRow};
 use dfs_meta::state::spread::Place;
@@ -28,7 +28,7 @@ struct World {
     files: [InodeId; 2],
     chunks: [ChunkId; 2],
     /// The leader's commands so far.
-    steps: Vec<Body>,
+    steps: Vec<Command>,
 }
 
 impl World {
@@ -48,7 +48,7 @@ impl World {
     }
 
     fn want(&mut self, scheme: Option<Scheme>) {
-        self.rig.apply(Body::SetCoding { chunks: self.chunks.to_vec(), scheme }).unwrap();
+        self.rig.apply(Command::SetCoding { chunks: self.chunks.to_vec(), scheme }).unwrap();
     }
 
     fn delete(&mut self, file: usize) {
@@ -61,14 +61,16 @@ impl World {
 
     fn back_up(&mut self) {
         let (name, next_chunk) = ("backup".to_owned(), self.rig.totals().next_chunk);
-        self.rig.apply(Body::Backup(BackupCommand::Pin { name: name.clone(), location: "here".into() })).unwrap();
-        self.rig.apply(Body::Backup(BackupCommand::Complete { name, next_chunk })).unwrap();
+        self.rig.apply(Command::Backup(BackupCommand::Pin { name: name.clone(), location: "here".into() })).unwrap();
+        self.rig.apply(Command::Backup(BackupCommand::Complete { name, next_chunk })).unwrap();
     }
 
     fn remove_backup(&mut self) {
-        self.rig.apply(Body::Backup(BackupCommand::Unpin { name: "backup".into(), only_incomplete: false })).unwrap();
+        self.rig
+            .apply(Command::Backup(BackupCommand::Unpin { name: "backup".into(), only_incomplete: false }))
+            .unwrap();
         for (chunk, _) in rows::retained_from(&self.rig.state, ChunkId(0), 99).unwrap() {
-            self.rig.apply(Body::Backup(BackupCommand::Release { chunks: vec![chunk] })).unwrap();
+            self.rig.apply(Command::Backup(BackupCommand::Release { chunks: vec![chunk] })).unwrap();
         }
     }
 
@@ -95,13 +97,13 @@ impl World {
     }
 
     /// What the leader's workers would propose next.
-    fn next(&self) -> Option<Body> {
-        let add = |chunk, row: &ChunkRow, node| Body::AddReplica { chunk, epoch: row.epoch, len: row.len, node };
+    fn next(&self) -> Option<Command> {
+        let add = |chunk, row: &ChunkRow, node| Command::AddReplica { chunk, epoch: row.epoch, len: row.len, node };
         let stripes = self.stripes();
         if let Some((id, stripe)) = stripes.iter().find(|(_, stripe)| stripe.state == StripeState::Encoding) {
             let rows = stripe.members.iter().map(|member| (member, self.row(member.chunk).unwrap()));
             let mut away = rows.filter(|(member, row)| !row.replicas.contains(&member.home));
-            let finish = Body::Stripe(StripeCommand::Finish { stripe: *id, hashes: vec![7; stripe.members.len()] });
+            let finish = Command::Stripe(StripeCommand::Finish { stripe: *id, hashes: vec![7; stripe.members.len()] });
             return Some(away.next().map_or(finish, |(member, row)| add(member.chunk, &row, member.home)));
         }
         if let Some(&chunk) = rows::attention(&self.rig.state, 1).unwrap().first() {
@@ -111,16 +113,18 @@ impl World {
             let surplus = || *row.replicas.iter().find(|node| Some(**node) != home).unwrap();
             return Some(match row.replicas.len() < row.target.into() {
                 true => add(chunk, &row, *NODES.iter().find(|node| !row.replicas.contains(node)).unwrap()),
-                false => Body::DropReplica { chunk, epoch: row.epoch, node: surplus() },
+                false => Command::DropReplica { chunk, epoch: row.epoch, node: surplus() },
             });
         }
         for (id, stripe) in stripes {
             match (stripe.state, stripe.list) {
                 (StripeState::Dissolving, _) if self.needs_targets(&stripe) => {
-                    return Some(Body::Stripe(StripeCommand::Dissolve { stripe: id }));
+                    return Some(Command::Stripe(StripeCommand::Dissolve { stripe: id }));
                 }
-                (StripeState::Dissolving, _) => return Some(Body::Stripe(StripeCommand::End { stripe: id })),
-                (_, Some(StripeList::Outdated)) => return Some(Body::Stripe(StripeCommand::Dissolve { stripe: id })),
+                (StripeState::Dissolving, _) => return Some(Command::Stripe(StripeCommand::End { stripe: id })),
+                (_, Some(StripeList::Outdated)) => {
+                    return Some(Command::Stripe(StripeCommand::Dissolve { stripe: id }));
+                }
                 _ => {}
             }
         }
@@ -129,13 +133,13 @@ impl World {
             rows::due_chunks(&self.rig.state, scheme, 2).unwrap().iter().map(|due| due.0).collect();
         // The last datanode has no replica at first, so the first chunk needs a copy.
         let homes = NODES.iter().rev().copied().take(data.len() + usize::from(scheme.parity)).collect();
-        Some(Body::Stripe(StripeCommand::Begin { scheme, data, homes }))
+        Some(Command::Stripe(StripeCommand::Begin { scheme, data, homes }))
     }
 
     fn step(&mut self) -> bool {
-        let Some(body) = self.next() else { return false };
-        self.rig.apply(body.clone()).unwrap();
-        self.steps.push(body);
+        let Some(command) = self.next() else { return false };
+        self.rig.apply(command.clone()).unwrap();
+        self.steps.push(command);
         self.rig.recount();
         true
     }
@@ -179,12 +183,12 @@ fn two_losses_are_survived_whatever_interrupts_any_step() {
     let disturbances: [fn(&mut World); 8] = [
         |world| {
             for (stripe, _) in world.stripes() {
-                world.rig.apply(Body::Stripe(StripeCommand::Abort { stripe })).unwrap();
+                world.rig.apply(Command::Stripe(StripeCommand::Abort { stripe })).unwrap();
             }
         },
         // A deposed leader's proposals arrive late.
         |world| {
-            for step in world.steps.clone().into_iter().filter(|step| matches!(step, Body::Stripe(_))) {
+            for step in world.steps.clone().into_iter().filter(|step| matches!(step, Command::Stripe(_))) {
                 let _ = world.rig.apply(step);
                 assert!(world.survives(2));
             }
@@ -234,19 +238,19 @@ fn neither_replicas_nor_parity_go_before_their_replacement_exists() {
     let mut world = World::due();
     world.step();
     let stripe = world.stripes()[0].0;
-    let finish = Body::Stripe(StripeCommand::Finish { stripe, hashes: vec![0; 4] });
+    let finish = Command::Stripe(StripeCommand::Finish { stripe, hashes: vec![0; 4] });
     assert_eq!(kind_of(world.rig.apply(finish)), Some(ErrorKind::Stale));
     assert_eq!(world.row(world.chunks[1]).unwrap().replicas.len(), 3);
 
     world.settle();
     let ChunkRow { epoch, replicas, .. } = world.row(world.chunks[0]).unwrap();
     let (chunk, node) = (world.chunks[0], replicas[0]);
-    for refused in [Body::DropReplica { chunk, epoch, node }, Body::CutChunk { chunk, epoch, len: 1, replicas }] {
+    for refused in [Command::DropReplica { chunk, epoch, node }, Command::CutChunk { chunk, epoch, len: 1, replicas }] {
         assert_eq!(kind_of(world.rig.apply(refused)), Some(ErrorKind::NotPermitted));
     }
     world.want(None);
     world.step();
-    assert_eq!(kind_of(world.rig.apply(Body::Stripe(StripeCommand::End { stripe }))), Some(ErrorKind::Stale));
+    assert_eq!(kind_of(world.rig.apply(Command::Stripe(StripeCommand::End { stripe }))), Some(ErrorKind::Stale));
     world.settle();
     assert_eq!((world.counts(), world.rig.totals().counts.chunks), (StripeCounts::default(), 2));
     assert_eq!(world.chunks.map(|chunk| world.row(chunk).unwrap().replicas.len()), [3, 3]);
@@ -309,8 +313,8 @@ fn data_that_is_compacted_out_of_a_stripe_keeps_its_floor_and_its_replication() 
     let (source, chunk) = (world.chunks[0], world.rig.totals().next_chunk);
     let sources = vec![(source, world.row(source).unwrap().epoch)];
     let pieces = vec![dfs_proto::msg::node::Piece { source: 0, offset: 0, len: 1000 }];
-    world.rig.apply(Body::BeginCompaction { sources, pieces, nodes: NODES[..3].to_vec() }).unwrap();
-    world.rig.apply(Body::Relocate { chunk, extents: vec![(world.files[0], 1000)] }).unwrap();
+    world.rig.apply(Command::BeginCompaction { sources, pieces, nodes: NODES[..3].to_vec() }).unwrap();
+    world.rig.apply(Command::Relocate { chunk, extents: vec![(world.files[0], 1000)] }).unwrap();
     let coding = CodingRow { wanted: Some(TWO_TWO), stripe: None, coded: false, replication: 1, floor: 3 };
     assert_eq!((rows::coding(&world.rig.state, chunk), world.row(chunk).unwrap().target), (Ok(Some(coding)), 3));
     world.rig.recount();
@@ -337,7 +341,7 @@ fn parity_and_deleted_members_follow_the_class_of_the_first_member_that_a_file_u
     let mut world = World::coded();
     let members: Vec<ChunkId> = world.stripes()[0].1.members.iter().map(|member| member.chunk).collect();
     let set = |world: &mut World, member: usize, class: &str| {
-        world.rig.apply(Body::SetClass { chunks: vec![members[member]], class: class.parse().ok() }).unwrap();
+        world.rig.apply(Command::SetClass { chunks: vec![members[member]], class: class.parse().ok() }).unwrap();
         world.rig.recount();
         let class = |chunk: &ChunkId| rows::chunk_class(&world.rig.state, *chunk).unwrap().unwrap().to_string();
         if member == 0 { Vec::new() } else { members.iter().map(class).collect() }
@@ -355,7 +359,7 @@ fn invalid_stripes_and_older_rules_are_refused() {
     let [a, b] = world.chunks;
     let mut begin = |data: &[ChunkId], homes: &[NodeId]| {
         let (data, homes) = (data.to_vec(), homes.to_vec());
-        kind_of(world.rig.apply(Body::Stripe(StripeCommand::Begin { scheme: TWO_TWO, data, homes })))
+        kind_of(world.rig.apply(Command::Stripe(StripeCommand::Begin { scheme: TWO_TWO, data, homes })))
     };
     assert_eq!(begin(&[a, a], &NODES), Some(ErrorKind::Malformed));
     assert_eq!(begin(&[a, b], &NODES[..3]), Some(ErrorKind::Malformed));
@@ -363,7 +367,7 @@ fn invalid_stripes_and_older_rules_are_refused() {
     assert_eq!(begin(&[a, ChunkId(99)], &NODES), Some(ErrorKind::Stale));
     assert_eq!(begin(&[a, b], &NODES), None);
     assert_eq!(begin(&[a, b], &NODES), Some(ErrorKind::Stale));
-    let set = Body::SetCoding { chunks: Vec::new(), scheme: None };
+    let set = Command::SetCoding { chunks: Vec::new(), scheme: None };
     assert_eq!(kind_of(Rig::under_rules(4).apply(set)), Some(ErrorKind::NotSupported));
 }
 

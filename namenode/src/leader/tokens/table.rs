@@ -155,7 +155,7 @@ impl Table {
     /// Gives the session a whole-file token if that needs no wait, and returns whether it did.
     pub fn open(&mut self, session: SessionId, inode: InodeId, mode: TokenMode, now: Instant) -> bool {
         let is_free = !self.busy.contains(&inode) && !conflicts(self.unclaimed(inode, now), mode);
-        if !self.note_open(session, inode, mode) || !is_free {
+        if !self.record_open(session, inode, mode) || !is_free {
             return false;
         }
         let (file, token) = (self.files.entry(inode).or_default(), Token::whole(mode));
@@ -171,7 +171,7 @@ impl Table {
     pub fn claim(&mut self, session: SessionId, claim: &Claim, now: Instant) {
         // A new session has no cached pages, and may be about to replay writes over the other sessions' real write tokens.
         let is_repeated = self.is_absent(session) || self.opened_by(session, claim.inode).is_some();
-        if !self.note_open(session, claim.inode, claim.mode) {
+        if !self.record_open(session, claim.inode, claim.mode) {
             return;
         }
         let (file, token) = (self.files.entry(claim.inode).or_default(), Token::whole(claim.mode));
@@ -205,7 +205,7 @@ impl Table {
         let Request { session, number, token } = request;
         let is_allowed = match is_restricted {
             true => self.opened_by(session, inode).is_some_and(|opened| opened.mode >= token.mode),
-            false => self.note_open(session, inode, token.mode),
+            false => self.record_open(session, inode, token.mode),
         };
         if !is_allowed || token.start >= token.end {
             return self.outbox.push((session, ToMount::Granted { inode, number, token: Token::whole(token.mode) }));
@@ -233,7 +233,7 @@ impl Table {
     }
 
     /// The other mounts that may have the file open, if `writer` has opened it for writing.
-    pub fn to_tell_of_size(&self, writer: SessionId, inode: InodeId, now: Instant) -> BTreeSet<SessionId> {
+    pub fn to_notify_of_size(&self, writer: SessionId, inode: InodeId, now: Instant) -> BTreeSet<SessionId> {
         if self.opened_by(writer, inode).is_none_or(|opened| opened.mode != TokenMode::Write) {
             return BTreeSet::new();
         }
@@ -304,7 +304,7 @@ impl Table {
     }
 
     /// Returns false if the session has too many files.
-    fn note_open(&mut self, session: SessionId, inode: InodeId, mode: TokenMode) -> bool {
+    fn record_open(&mut self, session: SessionId, inode: InodeId, mode: TokenMode) -> bool {
         let files = self.opened.entry(session).or_default();
         let fits = files.len() < 2 * OPENS_PER_SESSION_MAX || files.contains_key(&inode);
         if fits {

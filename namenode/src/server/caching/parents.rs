@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use dfs_meta::inspect::query::{self, Asker};
 use dfs_meta::state::rows::{self, Content};
+use dfs_proto::msg::caching::{PARENT_NAMES_MAX, Parent};
 use dfs_proto::msg::meta::{Answer, Query};
-use dfs_proto::msg::watches::{PARENT_NAMES_MAX, Parent};
 use dfs_proto::{InodeId, Name, WireError};
 
 use crate::namenode::Namenode;
@@ -21,7 +21,7 @@ pub async fn describe(
         return Ok(None);
     }
     let Some(row) = namenode.read(|view| rows::inode(view, directory))? else { return Ok(None) };
-    let Content::Directory { next_cookie, private: None, .. } = row.content else { return Ok(None) };
+    let Content::Directory { next_cookie, delegated_to: None, .. } = row.content else { return Ok(None) };
     // No listing shows `/.snapshots`.
     let names = match wants_names && directory != InodeId::ROOT {
         true => few_names(namenode, asker, directory, next_cookie).await?,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::machine::admin_state::leaves;
 use dfs_meta::machine::groups::GroupsCommand;
 use dfs_meta::state::rows;
@@ -12,7 +12,7 @@ use dfs_meta::state::rows::forming::forming;
 use dfs_meta::state::rows::groups::list;
 use dfs_meta::state::rows::rotation::certificate;
 use dfs_planner::groups::next_admin_state;
-use dfs_proto::msg::admin::Duty;
+use dfs_proto::msg::admin::AdminState;
 use dfs_proto::msg::groups::{Contact, GroupEntry, GroupsReply, SharedItem};
 use dfs_proto::settings::Setting;
 use dfs_proto::{ErrorKind, InodeId, NodeId, WireError};
@@ -20,7 +20,7 @@ use tokio::time::Instant;
 
 use crate::namenode::Namenode;
 use crate::server::transactions::decode;
-use crate::server::{delegations, duties, keys, rotation, settings};
+use crate::server::{admin_states, delegations, keys, rotation, settings};
 
 /// What the leader has received in one term.
 #[derive(Default)]
@@ -42,7 +42,7 @@ pub async fn probed(namenode: &Namenode) -> Result<GroupsReply, WireError> {
     }
     received.probed.get_or_insert_with(Instant::now);
     let unformed = || WireError::new(ErrorKind::Unavailable, "the group has not been formed");
-    let members = namenode.consensus.standing().members.into_iter();
+    let members = namenode.consensus.raft_status().members.into_iter();
     let entry = GroupEntry {
         formed: namenode.read(forming)?.ok_or_else(unformed)?.at,
         namenodes: members
@@ -73,7 +73,7 @@ pub async fn receive(
     received.digest = digest;
     if digest.is_some() {
         *namenode.groups.leased.lock() = received.probed.take();
-        if namenode.reign.term() == Some(received.term) {
+        if namenode.leader_term.term() == Some(received.term) {
             *namenode.groups.awaiting_copy.lock() = None;
         }
     }
@@ -84,7 +84,7 @@ pub async fn receive(
 async fn adopt(namenode: &Arc<Namenode>, item: SharedItem, released: &mut Vec<NodeId>) -> Result<(), WireError> {
     match item {
         SharedItem::Revoked(mut ids) => {
-            let (known, members) = (namenode.read(rows::revoked)?, namenode.consensus.standing().members);
+            let (known, members) = (namenode.read(rows::revoked)?, namenode.consensus.raft_status().members);
             // A restored group can have a member that the lost group had replaced.
             ids.retain(|id| known.binary_search(id).is_err() && !members.contains_key(&id.0));
             // One refusal must not keep the other keys valid.
@@ -108,13 +108,13 @@ async fn adopt(namenode: &Arc<Namenode>, item: SharedItem, released: &mut Vec<No
             }
         }
         SharedItem::Balance(wanted) if namenode.read(rows::balance)? != wanted => {
-            duties::set_balance(namenode, wanted).await?;
+            admin_states::set_balance(namenode, wanted).await?;
         }
         SharedItem::Trash(wanted) if namenode.read(rows::trash)?.map(|row| row.wanted) != Some(wanted) => {
-            delegations::propose_recalling(namenode, InodeId::ROOT, Body::SetTrash(wanted)).await?;
+            delegations::propose_recalling(namenode, InodeId::ROOT, Command::SetTrash(wanted)).await?;
         }
         SharedItem::Key(key) if namenode.read(|view| rows::key_info(view, key.id))?.is_none() => {
-            namenode.propose(Body::RegisterKey(key)).await?;
+            namenode.propose(Command::RegisterKey(key)).await?;
         }
         SharedItem::Access(command) => super::access::propose_if_due(namenode, decode(&command)?).await?,
         SharedItem::Roots(bundle) => rotation::adopt_roots(namenode, bundle).await?,
@@ -150,23 +150,24 @@ async fn adopt(namenode: &Arc<Namenode>, item: SharedItem, released: &mut Vec<No
 /// Returns the leaving datanodes on which this group has no replica, and will place none.
 async fn follow_admin_states(
     namenode: &Namenode,
-    states: Vec<(NodeId, Option<SocketAddr>, Duty)>,
+    states: Vec<(NodeId, Option<SocketAddr>, AdminState)>,
 ) -> Result<Vec<NodeId>, WireError> {
     let mut all: BTreeMap<_, _> =
-        namenode.read(rows::duties)?.into_keys().map(|node| (node, (None, Duty::Serving))).collect();
-    all.extend(states.into_iter().map(|(node, addr, duty)| (node, (addr, duty))));
+        namenode.read(rows::admin_states)?.into_keys().map(|node| (node, (None, AdminState::Serving))).collect();
+    all.extend(states.into_iter().map(|(node, addr, admin_state)| (node, (addr, admin_state))));
     let mut released = Vec::new();
     for (node, (addr, wanted)) in all {
-        let read = || namenode.read(|view| Ok((rows::duty(view, node)?, rows::node_chunks(view, node, 1)?.is_empty())));
+        let read =
+            || namenode.read(|view| Ok((rows::admin_state(view, node)?, rows::node_chunks(view, node, 1)?.is_empty())));
         let (mut before, mut is_empty) = read()?;
-        if before == Duty::Serving && namenode.read(|view| rows::datanode(view, node))?.is_none() {
+        if before == AdminState::Serving && namenode.read(|view| rows::datanode(view, node))?.is_none() {
             let Some(addr) = addr else { continue };
-            namenode.propose(Body::PutDatanode { node, addr }).await?;
+            namenode.propose(Command::PutDatanode { node, addr }).await?;
         }
         // In safe mode, the group may yet find its replicas there.
         let is_settled = !namenode.in_safe_mode();
         while let Some(after) = next_admin_state(before, wanted, is_empty && is_settled, namenode.consensus.now()) {
-            duties::commit(namenode, node, before, after).await?;
+            admin_states::commit(namenode, node, before, after).await?;
             (before, is_empty) = read()?;
         }
         released.extend((leaves(&before) && is_empty && is_settled).then_some(node));

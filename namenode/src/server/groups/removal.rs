@@ -45,7 +45,7 @@ pub async fn remove(namenode: &Arc<Namenode>, group: u8, accept_loss: bool) -> R
     while !recall.shared(junctions::delegations).await? {}
     namenode.propose(GroupsCommand::Remove { group, is_lost }.into()).await.map_err(transactions::repeatable)?;
     info!(target: "audit", group, is_lost, "metadata group removed");
-    namenode.watches.all_settled().await;
+    namenode.cache_registry.all_settled().await;
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use dfs_meta::machine::groups::{GroupsCommand, formed_again};
 use dfs_meta::state::rows;
 use dfs_planner::groups::{add_to_plan, admin_states, shared_items};
-use dfs_proto::msg::admin::DutyPlan;
+use dfs_proto::msg::admin::AdminStatePlan;
 use dfs_proto::msg::calls::Call;
 use dfs_proto::msg::group::{GroupReply, GroupRequest};
 use dfs_proto::msg::groups::{Contact, GroupEntry, GroupId, GroupsReply, GroupsRequest, SharedItem};
@@ -203,7 +203,7 @@ pub fn not_in_force(error: WireError) -> WireError {
 }
 
 /// Adds what depends on a datanode in the other groups.
-pub async fn weigh(namenode: &Namenode, node: NodeId, plan: &mut DutyPlan) -> Result<(), WireError> {
+pub async fn weigh(namenode: &Namenode, node: NodeId, plan: &mut AdminStatePlan) -> Result<(), WireError> {
     for entry in namenode.following_groups()? {
         let leader = patiently(entry.group(), || find_leader(namenode, &entry)).await?;
         let reply = call(namenode, &leader.contact, GroupsRequest::Weigh(node), ANSWER_DEADLINE).await;

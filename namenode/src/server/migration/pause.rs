@@ -31,7 +31,7 @@ pub async fn await_switch(namenode: &Namenode) {
 /// The client resolves its path again, and must not find the old tree in its cache.
 async fn moved(namenode: &Namenode) -> WireError {
     await_switch(namenode).await;
-    Box::pin(namenode.watches.all_settled()).await;
+    Box::pin(namenode.cache_registry.all_settled()).await;
     refusals::moved()
 }
 
@@ -101,7 +101,7 @@ pub fn admit_answer(namenode: &Namenode, query: &Query, answer: Answer) -> Resul
 
 /// Precedes each reply with which a client can buffer writes. Either the switch finds this writer, or this finds the seal.
 pub async fn admit_writer(namenode: &Namenode, session: SessionId, file: InodeId) -> Result<(), WireError> {
-    namenode.opens.note_writer(session, file);
+    namenode.opens.record_writer(session, file);
     let find = || namenode.read(|view| affected(view, &[file]));
     let found = find()?;
     for sealed in found.iter().filter(|it| matches!(it.phase, Phase::Sealed(_))) {

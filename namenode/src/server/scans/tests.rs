@@ -3,7 +3,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 
 use dfs_client::{ClusterConfig, Dfs, NodeAddr, Options};
 use dfs_meta::{Change, MemoryView};
-use dfs_proto::msg::admin::{DutyChange, Member};
+use dfs_proto::msg::admin::{AdminStateChange, Member};
 use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::{ClusterId, InodeId, NodeId, Plane, Role};
 use dfs_rpc::pki::Authority;
@@ -154,7 +154,7 @@ async fn scans_that_take_more_than_ten_minutes_are_answered_and_not_repeated() {
         release_until(0);
     };
     let dfs = &cluster.dfs;
-    let plan = dfs.change_duty(NodeId(7), DutyChange::Decommission, true);
+    let plan = dfs.change_admin_state(NodeId(7), AdminStateChange::Decommission, true);
     let (report, plan, backups, ()) = tokio::join!(dfs.fsck(InodeId::ROOT), plan, dfs.backups(), slow_disk);
     assert_eq!(report.unwrap().counts.directories, 1);
     assert_eq!(plan.unwrap_err().kind, ErrorKind::NotFound);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::machine::history::Flush;
 use dfs_meta::machine::junctions::spans::{self, Span};
 use dfs_meta::machine::transactions::{Decision, TransactionCommand};
@@ -31,7 +31,7 @@ pub async fn take_snapshot(
     namenode: &Arc<Namenode>,
     taking: &Taking<'_>,
     (name, junctions): (&Name, Vec<JunctionId>),
-    command: impl Fn(Flush) -> Body,
+    command: impl Fn(Flush) -> Command,
 ) -> Result<u32, WireError> {
     let participants = Participant::of_junctions(namenode, &junctions).await?;
     let (mut round, transaction) = Round::begin(namenode, participants).await?;

@@ -37,7 +37,7 @@ pub async fn answer(namenode: &Arc<Namenode>, step: Step) -> Result<StepReply, W
         Step::Prepare(id, prepare) => {
             let (directory, target) = (prepare.directory(), prepare.junction.target());
             log(namenode, TransactionCommand::Prepare(id, *prepare), Some(directory)).await?;
-            namenode.watches.settled(&[target]).await;
+            namenode.cache_registry.settled(&[target]).await;
             let owner = namenode.read(|view| rows::inode(view, target))?.map_or(0, |row| row.uid);
             return Ok(StepReply::Prepared { owner });
         }

@@ -39,7 +39,7 @@ fn with_fallback(generation: &Generation, change: impl FnOnce() -> Result<(), St
     let path = generation.folder.path();
     let dir = path.parent().unwrap_or(path);
     let Some(live) = live_number(dir)?.filter(|live| path_of(dir, *live) == path) else { return change() };
-    if !generation.has_room_for_checkpoint()? {
+    if !generation.has_space_for_checkpoint()? {
         let text = "too little free space for the checkpoint that protects the creation of metadata tables";
         return Err(io(dir)(std::io::Error::new(std::io::ErrorKind::StorageFull, text)));
     }

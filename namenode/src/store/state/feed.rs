@@ -9,7 +9,7 @@ use dfs_meta::state::rows;
 use dfs_meta::{Change, Fault, Table, View};
 use dfs_planner::repair::Changes;
 use dfs_proto::NodeId;
-use dfs_proto::msg::admin::Duty;
+use dfs_proto::msg::admin::AdminState;
 use parking_lot::Mutex;
 
 use super::{SnapshotView, StateStore};
@@ -21,7 +21,7 @@ pub struct Roster {
     pub ids: Vec<NodeId>,
     pub addrs: BTreeMap<NodeId, SocketAddr>,
     /// Includes the removed datanodes.
-    pub duties: BTreeMap<NodeId, Duty>,
+    pub admin_states: BTreeMap<NodeId, AdminState>,
 }
 
 #[derive(Default)]
@@ -43,7 +43,7 @@ impl Feed {
     pub fn written(&self, changes: &[Change]) {
         let mut cache = self.cache.lock();
         for change in changes {
-            if matches!(change.table, Table::Datanodes | Table::Duties) {
+            if matches!(change.table, Table::Datanodes | Table::AdminStates) {
                 cache.roster = None;
             } else if let Some((node, shard, digest)) = rows::written_digest(change)
                 && let Some(cached) = cache.digests.get_mut(&node).and_then(|digests| digests.get_mut(shard))
@@ -72,7 +72,7 @@ impl StateStore {
         }
         let view = SnapshotView { generation: &generation, snapshot: generation.db.snapshot() };
         let addrs: BTreeMap<_, _> = rows::datanodes(&view)?.into_iter().map(|(node, row)| (node, row.addr)).collect();
-        let roster = Roster { ids: addrs.keys().copied().collect(), addrs, duties: rows::duties(&view)? };
+        let roster = Roster { ids: addrs.keys().copied().collect(), addrs, admin_states: rows::admin_states(&view)? };
         Ok(cache.roster.insert(Arc::new(roster)).clone())
     }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dfs_meta::{Fault, View};
 use dfs_planner::compaction::defragment::{self, Step};
-use dfs_planner::compaction::{Conditions, GatherPlan};
+use dfs_planner::compaction::{CompactionPlan, Conditions};
 use dfs_proto::InodeId;
 use dfs_proto::limits::DEFRAGMENT_REGION_BYTES;
 
@@ -31,8 +31,8 @@ impl Regions {
         self.reported.retain(|_, at| now < *at + COOLDOWN);
         for (inode, offset) in reads {
             let start = offset - offset % DEFRAGMENT_REGION_BYTES;
-            let has_room = self.waiting.len().max(self.reported.len()) < REGIONS_MAX;
-            if has_room && !self.reported.contains_key(&(inode, start)) {
+            let has_space = self.waiting.len().max(self.reported.len()) < REGIONS_MAX;
+            if has_space && !self.reported.contains_key(&(inode, start)) {
                 self.reported.insert((inode, start), now);
                 self.waiting.push_back((inode, start..start.saturating_add(DEFRAGMENT_REGION_BYTES), now));
             }
@@ -45,7 +45,7 @@ impl Regions {
         view: &dyn View,
         conditions: &Conditions<'_>,
         before: Duration,
-    ) -> Result<Option<GatherPlan>, Fault> {
+    ) -> Result<Option<CompactionPlan>, Fault> {
         let (mut position, mut blocked) = (0, Vec::new());
         for _ in 0..STEPS_MAX {
             // The regions of one file mostly use the same chunks.

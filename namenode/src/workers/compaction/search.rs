@@ -8,7 +8,7 @@ use dfs_meta::inspect::health::Known;
 use dfs_meta::machine::compactable::Purpose;
 use dfs_meta::state::rows::{self, CompactionRow};
 use dfs_meta::{Fault, View};
-use dfs_planner::compaction::{self, Backlog, Candidate, Conditions, GatherPlan, Index};
+use dfs_planner::compaction::{self, Backlog, Candidate, CompactionPlan, Conditions, Index};
 use dfs_planner::placement::{self, NodeView, Wanted};
 use dfs_proto::limits::{CHUNK_MAX, REPLICATION_MAX};
 use dfs_proto::msg::admin::Liveness;
@@ -43,7 +43,7 @@ const PAGES_MAX: usize = 8;
 /// A compaction to propose.
 pub struct Start {
     pub purpose: Purpose,
-    pub plan: GatherPlan,
+    pub plan: CompactionPlan,
     pub targets: Targets,
 }
 
@@ -67,7 +67,7 @@ impl Start {
     }
 }
 
-fn wanted<'a>(plan: &GatherPlan, avoid: &'a [NodeId]) -> Wanted<'a> {
+fn wanted<'a>(plan: &CompactionPlan, avoid: &'a [NodeId]) -> Wanted<'a> {
     let bytes = plan.pieces.iter().map(|piece| u64::from(piece.len)).sum();
     Wanted { bytes, avoid, ..Wanted::chunk(usize::from(plan.target)) }
 }
@@ -109,7 +109,7 @@ impl Search {
     }
 
     /// Records that hints about changed chunks were lost, if they were.
-    pub fn note_losses(&mut self, hinted: &Hinted) {
+    pub fn record_losses(&mut self, hinted: &Hinted) {
         if hinted.incomplete {
             self.mostly_dead.rescan();
             self.small.rescan();
@@ -142,7 +142,7 @@ impl Search {
         let (roster, under_way) = (namenode.state.roster()?, rows::compactions(view)?);
         let live: BTreeSet<NodeId> =
             roster.ids.iter().copied().filter(|node| namenode.liveness(*node) == Liveness::Live).collect();
-        let nodes = namenode.nodes.for_placement(&roster.ids, &roster.duties, now);
+        let nodes = namenode.nodes.for_placement(&roster.ids, &roster.admin_states, now);
         let mut cluster = Cluster { nodes, live, busy: compaction::busy(&under_way), writing: BTreeMap::new() };
         for chunk in under_way.keys() {
             if let Some(row) = rows::chunk(view, *chunk)?.filter(|row| !row.is_sealed()) {
@@ -209,7 +209,7 @@ impl Search {
         cluster: &Cluster,
         purpose: Purpose,
         now: Instant,
-    ) -> Result<Option<(GatherPlan, Vec<NodeView>)>, Fault> {
+    ) -> Result<Option<(CompactionPlan, Vec<NodeView>)>, Fault> {
         let (timers, backups, elapsed) = (&namenode.process.config.timers, rows::backups(view)?, now - self.began);
         let mut nodes = cluster.available();
         let (ordinary, any_ripe) = (Rooms::of(&nodes), Cell::new(false));
@@ -228,13 +228,13 @@ impl Search {
             is_ripe
         };
         let live = |node: NodeId| cluster.live.contains(&node);
-        let bad = |chunk: ChunkId, node: NodeId| namenode.term.board.is_bad(chunk, node);
-        let room = |copies: u8| share(ordinary.get(copies), failures);
+        let bad = |chunk: ChunkId, node: NodeId| namenode.term.repair_state.is_bad(chunk, node);
+        let space = |copies: u8| share(ordinary.get(copies), failures);
         let conditions = Conditions {
             known: Known { live: &live, bad: &bad },
             live_nodes: cluster.live.len(),
             busy: &cluster.busy,
-            room: &room,
+            space: &space,
             is_ripe: &is_ripe,
         };
         let mut plan = match (purpose, elapsed.checked_sub(Duration::from_millis(timers.compaction_after_ms))) {
@@ -246,8 +246,8 @@ impl Search {
         if plan.is_none() && purpose == Purpose::Reclaim && ordinary.get(REPLICATION_MAX) < CHUNK_MAX {
             nodes = compaction::with_reserves(&nodes);
             let with_reserves = Rooms::of(&nodes);
-            let room = |copies: u8| share(with_reserves.get(copies), failures);
-            plan = self.mostly_dead.plan(view, &Conditions { room: &room, ..conditions }, elapsed)?;
+            let space = |copies: u8| share(with_reserves.get(copies), failures);
+            plan = self.mostly_dead.plan(view, &Conditions { space: &space, ..conditions }, elapsed)?;
         }
         if plan.is_none() && failures > 0 && any_ripe.get() {
             // No candidate fits the share that the failures have left.
@@ -263,8 +263,8 @@ fn slots(live_nodes: usize) -> usize {
 }
 
 /// How much of the free space a compaction may use: less after each failure, because the heartbeats may overstate it.
-fn share(room: u32, failures: u32) -> u32 {
-    room.checked_shr(failures.saturating_mul(2)).unwrap_or(0)
+fn share(space: u32, failures: u32) -> u32 {
+    space.checked_shr(failures.saturating_mul(2)).unwrap_or(0)
 }
 
 /// The datanodes, and what the compactions in progress take of them.
@@ -290,7 +290,7 @@ impl Cluster {
             let (chunks, bytes) = self.writing.get(&node.node).copied().unwrap_or_default();
             (chunks < PER_NODE_MAX).then(|| NodeView {
                 free_bytes: node.free_bytes.saturating_sub(bytes),
-                roomiest_bytes: node.roomiest_bytes.saturating_sub(bytes),
+                most_free_bytes: node.most_free_bytes.saturating_sub(bytes),
                 ..node.clone()
             })
         };
@@ -298,12 +298,12 @@ impl Cluster {
     }
 }
 
-/// [`compaction::room`] for each number of replicas.
+/// [`compaction::space`] for each number of replicas.
 struct Rooms(Vec<u32>);
 
 impl Rooms {
     fn of(nodes: &[NodeView]) -> Rooms {
-        Rooms((0..=REPLICATION_MAX).map(|copies| compaction::room(nodes, copies)).collect())
+        Rooms((0..=REPLICATION_MAX).map(|copies| compaction::space(nodes, copies)).collect())
     }
 
     fn get(&self, copies: u8) -> u32 {
@@ -379,7 +379,7 @@ mod tests {
             liveness: Liveness::Live,
             free_bytes: 1000,
             total_bytes: 2000,
-            roomiest_bytes: 1000,
+            most_free_bytes: 1000,
             writable: true,
             load: 0,
             place: Place::default(),

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use dfs_meta::Body;
+use dfs_meta::Command;
 use dfs_meta::machine::effects::Effects;
 use dfs_meta::machine::ops::session_journal::{Record, ReplaySession};
 use dfs_meta::state::rows::session_journals::open_journal;
-use dfs_proto::{InodeId, Noted, SessionId, WireError, codec};
+use dfs_proto::{FoundRecord, InodeId, SessionId, WireError, codec};
 use tokio::time::Instant;
 use tracing::{error, info};
 
@@ -25,19 +25,19 @@ pub(super) async fn advance(namenode: &Namenode, session: SessionId) -> Result<P
         return Ok(Progress::NoJournal);
     };
     let (journals, chunk) = (&namenode.term.journals, journal.chunk);
-    let Some(notes) = collect(namenode, session, (chunk, &row), journal.next)? else {
+    let Some(collected) = collect(namenode, session, (chunk, &row), journal.next)? else {
         return Ok(Progress::Collecting { is_overdue: journals.is_overdue(chunk, Instant::now()) });
     };
-    let encoded: Option<Vec<_>> = notes.iter().map(|noted| journals.steps(chunk, noted.note.version)).collect();
+    let encoded: Option<Vec<_>> = collected.iter().map(|found| journals.steps(chunk, found.record.version)).collect();
     // A new term has begun.
     let Some(encoded) = encoded else { return Ok(Progress::Collecting { is_overdue: false }) };
-    let mut records: Vec<_> = notes.iter().zip(encoded).map_while(|(noted, steps)| decode(noted, &steps)).collect();
+    let mut records: Vec<_> = collected.iter().zip(encoded).map_while(|(found, steps)| decode(found, &steps)).collect();
 
     losses::record_ends(namenode, &[session]).await?;
     opens::release_before_end(namenode, session, &named_inodes(&records)).await?;
     loop {
         let replay = ReplaySession { session, chunk, records: records.clone() };
-        match namenode.propose(Body::ReplaySession(replay)).await {
+        match namenode.propose(Command::ReplaySession(replay)).await {
             Ok(_) => break,
             Err(error) if error.kind.retryable() || records.is_empty() => return Err(error),
             // The client has broken the rules, or a recovery of the quorum has lost what the records build on.
@@ -63,8 +63,8 @@ fn named_inodes(records: &[Record]) -> BTreeSet<InodeId> {
     inodes
 }
 
-fn decode(noted: &Noted, steps: &[u8]) -> Option<Record> {
-    Some(Record { number: noted.note.version, end: noted.end().try_into().ok()?, steps: codec::decode(steps).ok()? })
+fn decode(found: &FoundRecord, steps: &[u8]) -> Option<Record> {
+    Some(Record { number: found.record.version, end: found.end().try_into().ok()?, steps: codec::decode(steps).ok()? })
 }
 
 #[cfg(test)]

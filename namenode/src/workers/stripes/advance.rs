@@ -77,8 +77,8 @@ impl Pass<'_> {
         }
         let mut is_ready = true;
         for &StripeMember { chunk, home, .. } in &stripe.members {
-            let is_gone =
-                self.namenode.liveness(home) == Liveness::Dead || admin_state::leaves(&rows::duty(self.view, home)?);
+            let is_gone = self.namenode.liveness(home) == Liveness::Dead
+                || admin_state::leaves(&rows::admin_state(self.view, home)?);
             if is_gone || (self.known.bad)(chunk, home) {
                 return Ok(Some(format!("node {home} can no longer keep chunk {chunk}")));
             }
@@ -152,7 +152,7 @@ impl Pass<'_> {
 
     fn is_stalled(&mut self, id: ChunkId, stripe: &StripeRow, awaited: usize) -> bool {
         let has_copies =
-            stripe.members.iter().any(|member| !self.namenode.term.board.arriving(member.chunk).is_empty());
+            stripe.members.iter().any(|member| !self.namenode.term.repair_state.arriving(member.chunk).is_empty());
         let seen = self.memory.awaiting.entry(id).or_insert((awaited, self.now));
         if has_copies || awaited == 0 || seen.0 != awaited {
             *seen = (awaited, self.now);

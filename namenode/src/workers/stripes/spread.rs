@@ -50,7 +50,7 @@ impl Pass<'_> {
         let page = rows::stripes_from(self.view, round.from, PAGE)?;
         let mut next = page.get(PAGE - 1).map(|(last, _)| ChunkId(last.0 + 1));
         // Repair comes first.
-        let mut copies = self.namenode.term.board.chunks_in_flight();
+        let mut copies = self.namenode.term.repair_state.chunks_in_flight();
         for (id, stripe) in page.iter().filter(|(_, stripe)| stripe.state == StripeState::Coded) {
             if copies.len() >= self.limit {
                 next = Some(*id);
@@ -105,7 +105,7 @@ impl Pass<'_> {
         // The hash would select a datanode again and again, even if every copy to it fails.
         let mut pick = |member: usize, nodes: &[NodeView]| {
             let mut chunk = ChunkView::load(self.view, stripe.members[member].chunk).ok()??;
-            self.namenode.term.board.annotate(&mut chunk);
+            self.namenode.term.repair_state.annotate(&mut chunk);
             let nodes: Vec<NodeView> =
                 nodes.iter().filter(|view| !chunk.failed.contains(&view.node)).cloned().collect();
             self.pick(chunk.chunk, len, &nodes)

@@ -129,7 +129,7 @@ fn save(path: &Path, pem: &str, is_first: bool, what: &str, consequence: &str) -
     let (Err(error), path) = (replace_file(path, pem), path.display()) else { return true };
     if is_first {
         warn!(%path, %error, "cannot save {what}; a restart would use the old file");
-        crate::unsaved::note_unsaved(format!(
+        crate::unsaved::record_unsaved(format!(
             "cannot save {what} in {path} ({error}); {consequence}, so make its directory writable or copy the new \
              file there"
         ));

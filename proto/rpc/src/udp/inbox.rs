@@ -8,14 +8,14 @@ use quinn::udp::RecvMeta;
 use super::fragment::{Joined, Reassembly, is_fragment, join};
 
 /// The largest batch that the kernel delivers.
-pub(super) const TRAIN_BYTES_MAX: usize = 1 << 16;
+pub(super) const BATCH_BYTES_MAX: usize = 1 << 16;
 
 /// The batches that one system call receives. More would not stay in the processor's cache until they are processed.
-const TRAINS: usize = 8;
+const BATCHES: usize = 8;
 
 pub(super) struct Inbox {
     bytes: Vec<u8>,
-    trains: [RecvMeta; TRAINS],
+    batches: [RecvMeta; BATCHES],
     /// The batches that have not been passed on, and the bytes of the first one that have.
     left: Range<usize>,
     taken: usize,
@@ -24,8 +24,8 @@ pub(super) struct Inbox {
 
 impl Inbox {
     pub fn new() -> Inbox {
-        let (bytes, trains) = (vec![0; TRAINS * TRAIN_BYTES_MAX], [RecvMeta::default(); TRAINS]);
-        Inbox { bytes, trains, left: 0..0, taken: 0, reassembly: Reassembly::default() }
+        let (bytes, batches) = (vec![0; BATCHES * BATCH_BYTES_MAX], [RecvMeta::default(); BATCHES]);
+        Inbox { bytes, batches, left: 0..0, taken: 0, reassembly: Reassembly::default() }
     }
 
     pub fn is_empty(&self) -> bool {
@@ -37,36 +37,36 @@ impl Inbox {
         &mut self,
         receive: impl FnOnce(&mut [IoSliceMut<'_>], &mut [RecvMeta]) -> io::Result<usize>,
     ) -> io::Result<()> {
-        let mut rooms = self.bytes.chunks_mut(TRAIN_BYTES_MAX);
-        let mut rooms: [_; TRAINS] = std::array::from_fn(|_| IoSliceMut::new(rooms.next().unwrap_or_default()));
-        self.left = 0..receive(&mut rooms, &mut self.trains)?;
+        let mut rooms = self.bytes.chunks_mut(BATCH_BYTES_MAX);
+        let mut rooms: [_; BATCHES] = std::array::from_fn(|_| IoSliceMut::new(rooms.next().unwrap_or_default()));
+        self.left = 0..receive(&mut rooms, &mut self.batches)?;
         Ok(())
     }
 
-    /// Puts the next packet, or several of equal length, into `room`, which has [`TRAIN_BYTES_MAX`] bytes. Returns
+    /// Puts the next packet, or several of equal length, into `room`, which has [`BATCH_BYTES_MAX`] bytes. Returns
     /// `None` if the inbox is empty.
     pub fn take(&mut self, room: &mut [u8]) -> Option<RecvMeta> {
         while !self.is_empty() {
-            let train = self.trains[self.left.start];
-            let rest = &self.bytes[self.left.start * TRAIN_BYTES_MAX..][self.taken..train.len];
+            let batch = self.batches[self.left.start];
+            let rest = &self.bytes[self.left.start * BATCH_BYTES_MAX..][self.taken..batch.len];
             // The kernel batches datagrams by their sender and length, regardless of their content.
-            let datagrams = rest.chunks(train.stride.max(1));
+            let datagrams = rest.chunks(batch.stride.max(1));
             let plain = datagrams.clone().take_while(|datagram| !is_fragment(datagram)).map(<[u8]>::len).sum();
             let (taken, packets) = if plain > 0 {
                 room[..plain].copy_from_slice(&rest[..plain]);
-                (plain, Some(RecvMeta { len: plain, ..train }))
+                (plain, Some(RecvMeta { len: plain, ..batch }))
             } else if let Some(Joined { len, stride, taken }) = join(datagrams, room) {
-                (taken, Some(RecvMeta { len, stride, ..train }))
+                (taken, Some(RecvMeta { len, stride, ..batch }))
             } else {
-                let fragment = &rest[..rest.len().min(train.stride)];
-                let completed = self.reassembly.add(train.addr, train.ecn, fragment).map(|(packet, ecn)| {
+                let fragment = &rest[..rest.len().min(batch.stride)];
+                let completed = self.reassembly.add(batch.addr, batch.ecn, fragment).map(|(packet, ecn)| {
                     room[..packet.len()].copy_from_slice(packet);
-                    RecvMeta { len: packet.len(), stride: packet.len(), ecn, ..train }
+                    RecvMeta { len: packet.len(), stride: packet.len(), ecn, ..batch }
                 });
                 (fragment.len(), completed)
             };
             self.taken += taken;
-            if self.taken == train.len {
+            if self.taken == batch.len {
                 (self.left.start, self.taken) = (self.left.start + 1, 0);
             }
             if packets.is_some() {
@@ -89,16 +89,16 @@ mod tests {
     use super::*;
 
     /// The packets that result from these batches of 1472-byte datagrams.
-    fn packets(inbox: &mut Inbox, trains: &[&[u8]]) -> Vec<Vec<u8>> {
+    fn packets(inbox: &mut Inbox, batches: &[&[u8]]) -> Vec<Vec<u8>> {
         let receive = |rooms: &mut [IoSliceMut<'_>], meta: &mut [RecvMeta]| {
-            for (at, train) in trains.iter().enumerate() {
-                rooms[at][..train.len()].copy_from_slice(train);
-                meta[at] = RecvMeta { len: train.len(), stride: train.len().min(1472), ..RecvMeta::default() };
+            for (at, batch) in batches.iter().enumerate() {
+                rooms[at][..batch.len()].copy_from_slice(batch);
+                meta[at] = RecvMeta { len: batch.len(), stride: batch.len().min(1472), ..RecvMeta::default() };
             }
-            Ok(trains.len())
+            Ok(batches.len())
         };
         inbox.fill(receive).unwrap();
-        let (mut room, mut packets) = (vec![0; TRAIN_BYTES_MAX], Vec::new());
+        let (mut room, mut packets) = (vec![0; BATCH_BYTES_MAX], Vec::new());
         while let Some(meta) = inbox.take(&mut room) {
             packets.extend(room[..meta.len].chunks(meta.stride).map(<[u8]>::to_vec));
         }
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_train_that_lacks_a_datagram_the_other_packets_come() {
+    fn of_a_batch_that_lacks_a_datagram_the_other_packets_come() {
         let sent: Vec<_> = (1..).zip([2, 2, 3, 3, 2]).map(|(byte, parts)| vec![byte; parts * 1462]).collect();
         let fragments = (0..).zip(&sent).flat_map(|(number, packet)| cut(packet, number, 1472));
         let wire: Vec<_> = fragments.map(|part| [&part.header, part.bytes].concat()).collect();

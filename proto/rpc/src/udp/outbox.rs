@@ -7,8 +7,8 @@ use std::time::Instant;
 
 use quinn::udp::Transmit;
 
+use super::datagram_batch::{DatagramBatch, Head};
 use super::fragment::{self, Fragment};
-use super::train::{Head, Train};
 use crate::route::DATAGRAM_MIN;
 
 /// quinn yields to other tasks after this many packets.
@@ -17,7 +17,7 @@ const UNTIL_A_PAUSE: usize = 20;
 /// The socket to which batches are sent.
 pub(super) trait Wire {
     /// Fails only if the send buffer is full.
-    fn send(&self, train: &Transmit<'_>) -> io::Result<()>;
+    fn send(&self, batch: &Transmit<'_>) -> io::Result<()>;
 
     /// The most datagrams in one batch.
     fn segments_max(&self) -> usize;
@@ -30,9 +30,9 @@ pub(super) trait Wire {
 pub(super) struct Outbox {
     /// The batches that the socket could not take. No packets are accepted while there are any, so they hold little
     /// more than quinn produces at once.
-    delayed: VecDeque<Train>,
+    delayed: VecDeque<DatagramBatch>,
     /// The batch after those, which may still grow.
-    forming: Option<Train>,
+    forming: Option<DatagramBatch>,
     /// Determined once, on first use, because the results of QUIC's MTU probes hold for only one fragment size.
     datagram_len: Option<usize>,
     /// The number of the last fragmented packet.
@@ -75,10 +75,10 @@ impl Outbox {
     }
 
     fn load(&mut self, head: Head, parts: &[&[u8]], wire: &impl Wire) {
-        if !self.forming.as_mut().is_some_and(|train| train.takes(head, parts, wire.segments_max())) {
+        if !self.forming.as_mut().is_some_and(|batch| batch.takes(head, parts, wire.segments_max())) {
             // A batch that cannot be sent stays queued.
             let _ = self.flush(wire);
-            self.forming = Some(Train::new(head, parts));
+            self.forming = Some(DatagramBatch::new(head, parts));
         }
     }
 
@@ -89,8 +89,8 @@ impl Outbox {
     }
 
     fn send_delayed(&mut self, wire: &impl Wire) -> io::Result<()> {
-        while let Some(train) = self.delayed.front() {
-            wire.send(&train.transmit())?;
+        while let Some(batch) = self.delayed.front() {
+            wire.send(&batch.transmit())?;
             self.delayed.pop_front();
         }
         Ok(())
@@ -98,13 +98,13 @@ impl Outbox {
 
     /// The number of datagrams in the current batch.
     pub fn segments(&self) -> usize {
-        self.forming.as_ref().map_or(0, Train::segments)
+        self.forming.as_ref().map_or(0, DatagramBatch::segments)
     }
 
     /// Whether to poll the connection again: it has just added `gathered` datagrams and may have as many more, and the
     /// batch has space for them.
     pub fn wants_more(&self, gathered: usize) -> bool {
-        gathered >= UNTIL_A_PAUSE && self.forming.as_ref().is_some_and(|train| train.has_room_for(gathered))
+        gathered >= UNTIL_A_PAUSE && self.forming.as_ref().is_some_and(|batch| batch.has_room_for(gathered))
     }
 
     /// Runs `send` with this outbox installed as the current thread's.
@@ -150,21 +150,21 @@ mod tests {
     struct Ethernet {
         room: Cell<usize>,
         segments_max: usize,
-        trains: RefCell<Vec<Vec<Vec<u8>>>>,
+        batches: RefCell<Vec<Vec<Vec<u8>>>>,
     }
 
     impl Ethernet {
         fn new(room: usize, segments_max: usize) -> Ethernet {
-            Ethernet { room: Cell::new(room), segments_max, trains: RefCell::default() }
+            Ethernet { room: Cell::new(room), segments_max, batches: RefCell::default() }
         }
 
         fn lengths(&self) -> Vec<usize> {
-            self.trains.borrow().iter().map(Vec::len).collect()
+            self.batches.borrow().iter().map(Vec::len).collect()
         }
 
         fn reassembled(&self) -> Vec<u8> {
             let mut reassembly = Reassembly::default();
-            let datagrams = self.trains.borrow().concat();
+            let datagrams = self.batches.borrow().concat();
             datagrams
                 .iter()
                 .filter_map(|bytes| Some(reassembly.add(peer(), None, bytes)?.0.to_vec()))
@@ -174,11 +174,11 @@ mod tests {
     }
 
     impl Wire for Ethernet {
-        fn send(&self, train: &Transmit<'_>) -> io::Result<()> {
+        fn send(&self, batch: &Transmit<'_>) -> io::Result<()> {
             self.room.set(self.room.get().checked_sub(1).ok_or(io::ErrorKind::WouldBlock)?);
-            let len = train.segment_size.unwrap_or(train.contents.len());
+            let len = batch.segment_size.unwrap_or(batch.contents.len());
             assert!(len <= 1472);
-            self.trains.borrow_mut().push(train.contents.chunks(len).map(<[u8]>::to_vec).collect());
+            self.batches.borrow_mut().push(batch.contents.chunks(len).map(<[u8]>::to_vec).collect());
             Ok(())
         }
 
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn long_packets_leave_in_trains_as_long_as_the_kernel_takes() {
+    fn long_packets_leave_in_batches_as_long_as_the_kernel_takes() {
         let bytes = counted(9 * LONG + 2000);
         for (segments_max, lengths) in [(64, vec![44, 44, 13]), (1, vec![1; 101])] {
             let (mut outbox, wire) = (Outbox::new(), Ethernet::new(usize::MAX, segments_max));
@@ -220,7 +220,7 @@ mod tests {
         let (mut outbox, wire, bytes) = (Outbox::new(), Ethernet::new(1, 64), counted(3000));
         outbox.take(&packets(&bytes, 1472), &wire).unwrap();
         outbox.flush(&wire).unwrap();
-        assert!(wire.trains.borrow()[0].concat() == bytes);
+        assert!(wire.batches.borrow()[0].concat() == bytes);
     }
 
     #[test]

@@ -14,7 +14,7 @@ use crate::remote::Remote;
 use crate::table::Table;
 use crate::text::plural;
 use crate::units::{self, TypedDuration};
-use crate::{governed, operands};
+use crate::{operands, quota_domains};
 
 /// The age at which chunks are encoded if `--after` is not given.
 const ENCODE_AFTER_S: u64 = 86_400;
@@ -134,15 +134,16 @@ pub async fn run(context: &Context, args: Args) -> Result {
 
 /// `set` is `None` to remove the policy.
 async fn change(context: &Context, remote: &Remote, path: &DfsPath, set: Option<&Set>) -> Result {
-    let (inode, own) = governed::directory(remote, path).await?;
+    let (inode, own) = quota_domains::directory(remote, path).await?;
     let old = own.map(|own| own.policy).unwrap_or_default();
-    let current = remote.dfs.governance(inode).await?.policy;
+    let current = remote.dfs.effective_policy(inode).await?.policy;
     let policy = set.map(|set| set.parts(context, &current).or(&old)).unwrap_or_default();
     remote.dfs.set_policy(inode, policy).await.map_err(|error| Failure::from(error).at(path))?;
-    let governance = governed::await_tree(context, remote, inode, set.is_some_and(|set| set.no_wait)).await?;
-    if governance.policy.storage.is_some() {
+    let effective_policy =
+        quota_domains::await_tree(context, remote, inode, set.is_some_and(|set| set.no_wait)).await?;
+    if effective_policy.policy.storage.is_some() {
         let labels = Labels::ask(&remote.dfs).await;
-        for warning in small_classes(&governance.policy, |class| labels.datanodes_with(class)) {
+        for warning in small_classes(&effective_policy.policy, |class| labels.datanodes_with(class)) {
             context.out.warning(warning);
         }
     }
@@ -171,32 +172,40 @@ fn small_classes(policy: &Policy, datanodes_with: impl Fn(&Class) -> usize) -> V
 }
 
 async fn get(context: &Context, remote: &Remote, path: &DfsPath) -> Result {
-    let mut governance = remote.dfs.governance(remote.stat(path).await?.inode).await?;
+    let mut effective_policy = remote.dfs.effective_policy(remote.stat(path).await?.inode).await?;
     // Only the answer for a junction itself says which parts it inherits.
-    if let Some(top) = governance.directories.pop_if(|top| is_junction(&remote.dfs, top.directory)) {
-        governance.directories.extend(remote.dfs.governance(top.directory).await?.directories);
+    if let Some(top) = effective_policy.directories.pop_if(|top| is_junction(&remote.dfs, top.directory)) {
+        effective_policy.directories.extend(remote.dfs.effective_policy(top.directory).await?.directories);
     }
     if context.out.json {
-        return context.out.object(object(&path.to_bytes(), &governance.policy));
+        return context.out.object(object(&path.to_bytes(), &effective_policy.policy));
     }
-    if !governance.policy.is_set() {
+    if !effective_policy.policy.is_set() {
         return context.out.say(format!("{path} has no policy"));
     }
-    let paths = governed::paths(remote, path, &governance).await?;
+    let paths = quota_domains::paths(remote, path, &effective_policy).await?;
     let mut table = Table::new(["PART", "POLICY", "SET ON"]);
-    for (index, (name, value)) in PARTS.into_iter().zip(describe(&governance.policy)).enumerate() {
+    for (index, (name, value)) in PARTS.into_iter().zip(describe(&effective_policy.policy)).enumerate() {
         let Some(value) = value else { continue };
-        let source = governance.directories.iter().position(|governed| describe(&governed.policy)[index].is_some());
-        table.row([name.to_owned(), value, source.map_or(String::new(), |at| governed::cell(context, &paths[at]))]);
+        let source = effective_policy
+            .directories
+            .iter()
+            .position(|quota_domain| describe(&quota_domain.policy)[index].is_some());
+        table.row([
+            name.to_owned(),
+            value,
+            source.map_or(String::new(), |at| quota_domains::cell(context, &paths[at])),
+        ]);
     }
     context.out.table(&table)
 }
 
 async fn list(context: &Context, remote: &Remote) -> Result {
-    let mut directories = remote.dfs.governed_directories().await?;
-    directories.retain(|(_, governed)| governed.policy.is_set());
+    let mut directories = remote.dfs.quota_domains().await?;
+    directories.retain(|(_, quota_domain)| quota_domain.policy.is_set());
     if context.out.json {
-        let policies: Vec<Value> = directories.iter().map(|(path, governed)| object(path, &governed.policy)).collect();
+        let policies: Vec<Value> =
+            directories.iter().map(|(path, quota_domain)| object(path, &quota_domain.policy)).collect();
         return context.out.object(json!({"policies": policies}));
     }
     if directories.is_empty() {
@@ -205,7 +214,7 @@ async fn list(context: &Context, remote: &Remote) -> Result {
     let mut table = Table::new(["REPLICATION", "ERASURE CODING", "CLASS", "DIRECTORY"]);
     for (path, own) in &directories {
         let parts = describe(&own.policy).map(|part| part.unwrap_or_else(|| "-".to_owned()));
-        table.row(parts.into_iter().chain([governed::cell(context, path)]));
+        table.row(parts.into_iter().chain([quota_domains::cell(context, path)]));
     }
     context.out.table(&table)
 }

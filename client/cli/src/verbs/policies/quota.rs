@@ -3,7 +3,7 @@ mod owners;
 use std::time::Duration;
 
 use dfs_client::api::owners::{OwnerChange, UNLIMITED, counts_owners};
-use dfs_proto::msg::policy::{ALLOWANCE_MS, Governed, Quota};
+use dfs_proto::msg::policy::{ALLOWANCE_MS, Quota, QuotaDomain};
 use serde_json::{Value, json};
 
 use crate::context::Context;
@@ -12,7 +12,7 @@ use crate::output::put_bytes;
 use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::table::Table;
-use crate::{governed, operands, units};
+use crate::{operands, quota_domains, units};
 
 /// The directories of a listing that are checked for limits of owners, with one request each.
 const NOTED_MAX: usize = 128;
@@ -134,14 +134,12 @@ pub async fn run(context: &Context, args: Args) -> Result {
             Task::Set { dir, bytes, files, no_wait, .. } => set(context, remote, dir, (*bytes, *files), *no_wait).await,
             Task::Clear { dir, .. } => set(context, remote, dir, (Some(Limit(None)), Some(Limit(None))), false).await,
             Task::Get { path } => {
-                let governance = remote.dfs.governance(remote.stat(path).await?.inode).await?;
-                let paths = governed::paths(remote, path, &governance).await?;
-                let quotas = paths.into_iter().zip(governance.directories).collect();
+                let effective_policy = remote.dfs.effective_policy(remote.stat(path).await?.inode).await?;
+                let paths = quota_domains::paths(remote, path, &effective_policy).await?;
+                let quotas = paths.into_iter().zip(effective_policy.directories).collect();
                 print(context, remote, quotas, &format!("{path} has no quota")).await
             }
-            Task::List => {
-                print(context, remote, remote.dfs.governed_directories().await?, "no directory has a quota").await
-            }
+            Task::List => print(context, remote, remote.dfs.quota_domains().await?, "no directory has a quota").await,
         })
         .await
 }
@@ -168,7 +166,7 @@ async fn set(
     (bytes, files): (Option<Limit>, Option<Limit>),
     no_wait: bool,
 ) -> Result {
-    let (inode, own) = governed::directory(remote, path).await?;
+    let (inode, own) = quota_domains::directory(remote, path).await?;
     let old = own.map(|own| own.quota).unwrap_or_default();
     let quota =
         Quota { bytes: bytes.map_or(old.bytes, |limit| limit.0), files: files.map_or(old.files, |limit| limit.0) };
@@ -177,8 +175,8 @@ async fn set(
         // Until then, clients may use allowances from before the change.
         tokio::time::sleep(Duration::from_millis(ALLOWANCE_MS)).await;
     }
-    let governance = governed::await_tree(context, remote, inode, no_wait).await?;
-    let own = governance.own(inode);
+    let effective_policy = quota_domains::await_tree(context, remote, inode, no_wait).await?;
+    let own = effective_policy.own(inode);
     if own.is_some_and(|own| own.free_bytes() == Some(0) || own.free_files() == Some(0)) {
         context.out.warning(format!("{path} has reached its quota, so it cannot grow until files are removed"));
     }
@@ -191,18 +189,19 @@ async fn set(
     .await
 }
 
-async fn print(context: &Context, remote: &Remote, mut quotas: Vec<(Vec<u8>, Governed)>, if_none: &str) -> Result {
-    for (path, governed) in quotas.iter().take(if context.out.json { 0 } else { NOTED_MAX }) {
-        if counts_owners(&remote.dfs, governed.directory).await.unwrap_or(false) {
-            context.out.note(format!("{} counts by owner; see `dfs quota report`", governed::cell(context, path)));
+async fn print(context: &Context, remote: &Remote, mut quotas: Vec<(Vec<u8>, QuotaDomain)>, if_none: &str) -> Result {
+    for (path, quota_domain) in quotas.iter().take(if context.out.json { 0 } else { NOTED_MAX }) {
+        if counts_owners(&remote.dfs, quota_domain.directory).await.unwrap_or(false) {
+            context.out.note(format!("{} counts by owner; see `dfs quota report`", quota_domains::cell(context, path)));
         }
     }
-    quotas.retain(|(_, governed)| governed.quota.is_set());
-    let directories: Vec<_> = quotas.iter().map(|(_, governed)| governed.directory).collect();
+    quotas.retain(|(_, quota_domain)| quota_domain.quota.is_set());
+    let directories: Vec<_> = quotas.iter().map(|(_, quota_domain)| quota_domain.directory).collect();
     let quotas: Vec<_> =
         quotas.into_iter().zip(dfs_client::api::policy::snapshot_bytes(&remote.dfs, &directories).await?).collect();
     if context.out.json {
-        let quotas: Vec<Value> = quotas.iter().map(|((path, governed), held)| object(path, governed, *held)).collect();
+        let quotas: Vec<Value> =
+            quotas.iter().map(|((path, quota_domain), held)| object(path, quota_domain, *held)).collect();
         return context.out.object(json!({"quotas": quotas}));
     }
     if quotas.is_empty() {
@@ -210,28 +209,28 @@ async fn print(context: &Context, remote: &Remote, mut quotas: Vec<(Vec<u8>, Gov
     }
     let mut table = Table::new(["USED", "LIMIT", "FILES", "LIMIT", "DIRECTORY"]).right(0..4);
     let limit = |limit: Option<u64>, format: fn(u64) -> String| limit.map_or("none".to_owned(), format);
-    for ((path, Governed { quota, usage, counting, .. }), held) in &quotas {
+    for ((path, QuotaDomain { quota, usage, counting, .. }), held) in &quotas {
         let held = if *held > 0 { format!(" ({} in snapshots)", units::human(*held)) } else { String::new() };
         table.row([
             units::human(usage.bytes),
             limit(quota.bytes, units::human),
             units::count(usage.files),
             limit(quota.files, units::count),
-            governed::cell(context, path) + &held + if *counting { " (still counting)" } else { "" },
+            quota_domains::cell(context, path) + &held + if *counting { " (still counting)" } else { "" },
         ]);
     }
     context.out.table(&table)
 }
 
-fn object(path: &[u8], governed: &Governed, snapshot_bytes: u64) -> Value {
+fn object(path: &[u8], quota_domain: &QuotaDomain, snapshot_bytes: u64) -> Value {
     let mut object = json!({
-        "inode": governed.directory.0,
-        "used_bytes": governed.usage.bytes,
+        "inode": quota_domain.directory.0,
+        "used_bytes": quota_domain.usage.bytes,
         "snapshot_bytes": snapshot_bytes,
-        "limit_bytes": governed.quota.bytes,
-        "used_files": governed.usage.files,
-        "limit_files": governed.quota.files,
-        "counting": governed.counting,
+        "limit_bytes": quota_domain.quota.bytes,
+        "used_files": quota_domain.usage.files,
+        "limit_files": quota_domain.quota.files,
+        "counting": quota_domain.counting,
     });
     put_bytes(&mut object, "path", path);
     object

@@ -54,8 +54,8 @@ async fn warn_of_erasure_coding(context: &Context, args: &Args, remote: &Remote)
     }
     for path in operands::expand_all(context, remote, &args.paths, &mut Tally::default()).await.unwrap_or_default() {
         let Ok(attr) = remote.stat(&path).await else { continue };
-        let Ok(governance) = remote.dfs.governance(attr.inode).await else { continue };
-        if let Some(Coding::Erasure { scheme, .. }) = governance.policy.coding {
+        let Ok(effective_policy) = remote.dfs.effective_policy(attr.inode).await else { continue };
+        if let Some(Coding::Erasure { scheme, .. }) = effective_policy.policy.coding {
             context.out.warning(format!(
                 "the policy of {path} is erasure coding {scheme}, so its encoded data gets no replicas; \
                  `dfs policy set DIR --replication {}` converts a directory back",

@@ -37,26 +37,26 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     context
         .with_remote(async |remote| {
             let inode = remote.stat(&args.path).await?.inode;
-            let mut room = dfs_client::api::owners::space(&remote.dfs, &remote.caller, inode).await?;
+            let mut space = dfs_client::api::owners::space(&remote.dfs, &remote.caller, inode).await?;
             let trash = DatanodeTrash::ask(&remote.dfs).await;
             let own = handle_at(&remote.dfs, inode).await?;
             let (mut classes, mut saving) = (placement::classes(&own).await, saving(&own).await);
             for (group, dfs) in if inode == InodeId::ROOT { groups::further(&remote.dfs).await? } else { Vec::new() } {
-                room.files += groups::promptly(group, dfs.statfs()).await?.files;
+                space.files += groups::promptly(group, dfs.statfs()).await?.files;
                 saving = saving.zip(self::saving(&dfs).await).map(|(total, more)| total.plus(more));
                 totals::add_classes(&mut classes, placement::classes(&dfs).await);
             }
             let cluster = context.config()?.cluster.to_string();
-            let used = room.total_bytes.saturating_sub(room.free_bytes);
+            let used = space.total_bytes.saturating_sub(space.free_bytes);
             let percent =
-                if room.total_bytes == 0 { 0 } else { (u128::from(used) * 100).div_ceil(room.total_bytes.into()) };
+                if space.total_bytes == 0 { 0 } else { (u128::from(used) * 100).div_ceil(space.total_bytes.into()) };
             if context.out.json {
                 return context.out.object(json!({
                     "cluster": cluster,
-                    "total_bytes": room.total_bytes,
+                    "total_bytes": space.total_bytes,
                     "used_bytes": used,
-                    "free_bytes": room.free_bytes,
-                    "files": room.files,
+                    "free_bytes": space.free_bytes,
+                    "files": space.files,
                     "datanode_trash_bytes": trash.bytes(),
                     "classes": classes,
                     "compression": saving,
@@ -65,8 +65,8 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
             let size = |bytes| units::size(bytes, args.human_readable);
             let name = format!("dfs://{}", &cluster[..8]);
             let mut table = Table::new(["filesystem", "size", "used", "available", "use%", "files"]).right(1..6);
-            let (total, free) = (size(room.total_bytes), size(room.free_bytes));
-            table.row([name, total, size(used), free, format!("{percent}%"), room.files.to_string()]);
+            let (total, free) = (size(space.total_bytes), size(space.free_bytes));
+            table.row([name, total, size(used), free, format!("{percent}%"), space.files.to_string()]);
             context.out.table(&table)?;
             if !classes.is_empty() {
                 let mut table =

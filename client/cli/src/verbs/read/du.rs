@@ -134,10 +134,12 @@ async fn recorded(remote: &Remote, path: &DfsPath) -> Result<Option<Sum>> {
     if kind != FileKind::Directory || inode == InodeId::ROOT {
         return Ok(None);
     }
-    let governance = remote.dfs.governance(inode).await?;
-    let Some(usage) = governance.own(inode).filter(|own| !own.counting).map(|own| own.usage) else { return Ok(None) };
+    let effective_policy = remote.dfs.effective_policy(inode).await?;
+    let Some(usage) = effective_policy.own(inode).filter(|own| !own.counting).map(|own| own.usage) else {
+        return Ok(None);
+    };
     // The total counts replicas, so only a walk shows what erasure coding saves.
-    if is_coded(&governance.policy) || has_coded_subtree(remote, inode).await {
+    if is_coded(&effective_policy.policy) || has_coded_subtree(remote, inode).await {
         return Ok(None);
     }
     // The total covers one metadata group.
@@ -158,10 +160,10 @@ async fn has_coded_subtree(remote: &Remote, directory: InodeId) -> bool {
     if !Coded::new(remote).await.is_possible {
         return false;
     }
-    let all = remote.dfs.governed_directories().await.unwrap_or_default();
-    let Some((top, _)) = all.iter().find(|(_, governed)| governed.directory == directory) else { return true };
+    let all = remote.dfs.quota_domains().await.unwrap_or_default();
+    let Some((top, _)) = all.iter().find(|(_, quota_domain)| quota_domain.directory == directory) else { return true };
     let prefix = [&top[..], &b"/"[..]].concat();
-    all.iter().any(|(path, governed)| is_coded(&governed.policy) && path.starts_with(&prefix))
+    all.iter().any(|(path, quota_domain)| is_coded(&quota_domain.policy) && path.starts_with(&prefix))
 }
 
 /// A file with several names counts once.

@@ -55,8 +55,9 @@ async fn came_from(dfs: &Dfs, outer: InodeId, entry: &DirEntry, known: &mut Hash
 
 /// `None` if the inode has been deleted.
 async fn lies_in(dfs: &Dfs, outer: InodeId, inode: InodeId) -> Result<Option<bool>> {
-    let governance = unless_missing(dfs.governance(inode).await.map_err(of_cluster))?;
-    Ok(governance.map(|governance| governance.directories.iter().any(|above| above.directory == outer)))
+    let effective_policy = unless_missing(dfs.effective_policy(inode).await.map_err(of_cluster))?;
+    Ok(effective_policy
+        .map(|effective_policy| effective_policy.directories.iter().any(|above| above.directory == outer)))
 }
 
 async fn delete(dfs: &Dfs, entries: Vec<(InodeId, DirEntry)>) -> Result {

@@ -116,7 +116,7 @@ impl Connection {
             // An acknowledgement has no field for the cause.
             info!(inode = claims.inode, error = ?exception.message, "refused the data of an HDFS writer");
             if exception.class == Class::NoSpace {
-                shared.rpc.pipelines.note_out_of_space(target.file.epoch());
+                shared.rpc.pipelines.record_out_of_space(target.file.epoch());
             }
         }
         if written?.0 == End::Stopping {

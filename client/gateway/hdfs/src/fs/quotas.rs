@@ -69,7 +69,13 @@ impl Fs {
         if directory.snapshot().is_some() {
             return Ok(Quota::default());
         }
-        Ok(self.dfs.governance(directory).await?.own(directory).map(|governed| governed.quota).unwrap_or_default())
+        Ok(self
+            .dfs
+            .effective_policy(directory)
+            .await?
+            .own(directory)
+            .map(|quota_domain| quota_domain.quota)
+            .unwrap_or_default())
     }
 
     pub async fn set_quota(&self, caller: &Caller, path: &Path, wanted: Limits) -> Result<()> {

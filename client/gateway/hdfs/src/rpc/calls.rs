@@ -360,7 +360,7 @@ impl Call<'_> {
     }
 
     async fn created(&self, request: &m::Create, file: Attr) -> Reply {
-        self.shared.rpc.pipelines.note_created(request, file.inode);
+        self.shared.rpc.pipelines.record_created(request, file.inode);
         let mut status = convert::status(self.fs.describe(self.caller, file, String::new()).await);
         // The writer cuts its blocks at the size that it asked for. The file does not keep that size.
         if request.block_bytes > 0 {

@@ -101,7 +101,7 @@ impl Store {
             || directory.mode & STICKY != 0
             || group(directory) != group(parent)
             || self.xattr(directory, &default_acl).await? != inherited
-            || self.dfs.governance(directory.inode).await?.own(directory.inode).is_some()
+            || self.dfs.effective_policy(directory.inode).await?.own(directory.inode).is_some()
         {
             return Ok(Difference::Protects);
         }

@@ -120,7 +120,7 @@ impl Store {
                 directories.push((directory, entry.name, entry.attr.inode, if is_history { &superuser } else { user }));
             }
             if caller.uid != 0
-                && let Some(own) = self.dfs.governance(directory).await?.own(directory)
+                && let Some(own) = self.dfs.effective_policy(directory).await?.own(directory)
                 && self.has_limits(own).await?
             {
                 return Err(refuse!(AccessDenied, "Only root can delete a bucket that has or contains a quota."));

@@ -5,7 +5,7 @@
 //! that are older than their quota, until it has assigned them to it.
 //! Parts have the owners of a new object, so the leader counts them against the limits of those too.
 
-use dfs_client::admin::Governed;
+use dfs_client::admin::QuotaDomain;
 use dfs_client::api::owners;
 use dfs_client::{Attr, Caller, ErrorKind, FileKind, InodeId, QuotaRedirect, SetAttr, XattrMode};
 use futures::{StreamExt, TryStreamExt};
@@ -36,7 +36,7 @@ impl Amount {
         Amount { bytes: self.bytes.saturating_add(other.bytes), files: self.files + other.files }
     }
 
-    fn fits(self, quota: &Governed) -> bool {
+    fn fits(self, quota: &QuotaDomain) -> bool {
         quota.free_bytes().is_none_or(|free| self.bytes <= free)
             && quota.free_files().is_none_or(|free| self.files <= free)
     }
@@ -78,8 +78,8 @@ pub fn owner_of_new(place: &Place, writer: &Caller) -> (u32, u32) {
 
 impl Store {
     /// Whether a directory has a quota, or counts by owner.
-    pub async fn has_limits(&self, governed: &Governed) -> dfs_client::Result<bool> {
-        Ok(governed.quota.is_set() || self.counts_owners(governed.directory).await?)
+    pub async fn has_limits(&self, quota_domain: &QuotaDomain) -> dfs_client::Result<bool> {
+        Ok(quota_domain.quota.is_set() || self.counts_owners(quota_domain.directory).await?)
     }
 
     async fn counts_owners(&self, directory: InodeId) -> dfs_client::Result<bool> {
@@ -95,9 +95,9 @@ impl Store {
     }
 
     /// The quotas and policies above the deepest of these directories that still exists.
-    async fn quotas_above(&self, directories: &[InodeId]) -> dfs_client::Result<Vec<Governed>> {
+    async fn quotas_above(&self, directories: &[InodeId]) -> dfs_client::Result<Vec<QuotaDomain>> {
         for directory in directories.iter().rev() {
-            match self.dfs.governance(*directory).await {
+            match self.dfs.effective_policy(*directory).await {
                 Err(error) if is_gone(&error) => {}
                 found => return Ok(found?.directories),
             }
@@ -107,9 +107,9 @@ impl Store {
 
     /// The deepest of a key's `directories` that has a quota, if the leader is to count the key's parts or old versions there.
     pub async fn quota_directory(&self, directories: &[InodeId]) -> dfs_client::Result<Option<InodeId>> {
-        for governed in self.quotas_above(directories).await? {
-            if directories.contains(&governed.directory) && self.has_limits(&governed).await? {
-                return Ok(Some(governed.directory));
+        for quota_domain in self.quotas_above(directories).await? {
+            if directories.contains(&quota_domain.directory) && self.has_limits(&quota_domain).await? {
+                return Ok(Some(quota_domain.directory));
             }
         }
         Ok(None)
@@ -202,7 +202,7 @@ impl Store {
         Ok(())
     }
 
-    async fn require_space(&self, quota: &Governed, counted: Counted, growth: Growth) -> Result {
+    async fn require_space(&self, quota: &QuotaDomain, counted: Counted, growth: Growth) -> Result {
         if !quota.quota.is_set() {
             return Ok(());
         }

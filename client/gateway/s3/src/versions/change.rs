@@ -193,7 +193,7 @@ impl<'a> Change<'a> {
         };
         let attr = self.undo_if_refused(published).await?;
         self.committed(Some(Object { attr: attr.clone(), record: record.clone() })).await;
-        if !adds_entry && let Err(error) = Box::pin(self.note_successor(self.newest.clone(), self.successor)).await {
+        if !adds_entry && let Err(error) = Box::pin(self.record_successor(self.newest.clone(), self.successor)).await {
             debug!(%error, "cannot record which file follows a key's old versions");
         }
         Ok(attr)

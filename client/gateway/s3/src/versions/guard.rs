@@ -86,7 +86,7 @@ impl Change<'_> {
     }
 
     /// Records which file follows `old`.
-    pub(super) async fn note_successor(&mut self, old: Option<Archived>, successor: Option<u64>) -> Result<()> {
+    pub(super) async fn record_successor(&mut self, old: Option<Archived>, successor: Option<u64>) -> Result<()> {
         let Some(Archived { entry, .. }) = old else { return Ok(()) };
         let has_successor = if entry.marker { successor.is_some() } else { entry.has_successor };
         if (entry.has_successor, entry.successor) == (has_successor, successor) {
@@ -95,10 +95,10 @@ impl Change<'_> {
         self.edit(entry.position, |entry| Entry { has_successor, successor, ..entry }).await
     }
 
-    /// Like `note_successor`, for the entry below `position`, which becomes the newest with the next commit.
-    pub(super) async fn note_successor_below(&mut self, position: u64, successor: Option<u64>) -> Result<()> {
+    /// Like `record_successor`, for the entry below `position`, which becomes the newest with the next commit.
+    pub(super) async fn record_successor_below(&mut self, position: u64, successor: Option<u64>) -> Result<()> {
         let below = self.history().newest(&self.key, self.current.as_ref(), |entry| entry.position < position).await?;
-        self.note_successor(below, successor).await
+        self.record_successor(below, successor).await
     }
 
     /// Keeps the key's file as the guard when the old version at `position` is deleted.
@@ -109,10 +109,10 @@ impl Change<'_> {
             // The file's record would not tie it to the entry below.
             let (inode, successor) = (current.attr.inode, self.latest_position());
             self.mark_as_guard(inode, successor).await?;
-            return self.note_successor_below(position, Some(successor)).await;
+            return self.record_successor_below(position, Some(successor)).await;
         };
         let mark = serde_json::from_slice::<(u64, u64)>(mark.as_bytes()).ok();
-        self.note_successor_below(position, mark.map(|(_, successor)| successor)).await
+        self.record_successor_below(position, mark.map(|(_, successor)| successor)).await
     }
 
     /// While versioning is suspended, a change destroys the old version `null`. The sticky bit protects that like a file.

@@ -175,7 +175,7 @@ impl Change<'_> {
         if self.has_corrected_id && selected.old.is_some() {
             Box::pin(self.record_id()).await?;
         }
-        Box::pin(self.note_successor(selected.previous.clone().filter(|old| old.entry.marker), None)).await?;
+        Box::pin(self.record_successor(selected.previous.clone().filter(|old| old.entry.marker), None)).await?;
         let previous = selected.previous.filter(|old| !old.entry.marker && old.entry.parents_permit(caller, SEARCH));
         if previous.is_some()
             && self.place.is_directory()
@@ -187,7 +187,7 @@ impl Change<'_> {
         if let Some(mut restored) = restored.clone() {
             let (mut clone, archived) = (None, restored.attr.inode);
             let position = restored.entry.position;
-            Box::pin(self.note_successor_below(position, Some(position))).await?;
+            Box::pin(self.record_successor_below(position, Some(position))).await?;
             if restored.entry.is_lockable() {
                 let (file, attr) = Box::pin(self.clone_to_promote(&restored)).await?;
                 (clone, restored.attr) = (Some(file), attr);

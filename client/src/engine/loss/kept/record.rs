@@ -13,12 +13,12 @@ use dfs_proto::{Attr, Caller, ClusterId, InodeId, Name, NodeId, SessionId, Times
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::engine::delegated::{InodeState, Unsent};
 use crate::engine::locks::reclaim::HeldLocks;
 use crate::engine::loss::Unsaved;
 use crate::engine::loss::folder::file_name;
 use crate::engine::loss::order::first_possible_dependent;
 use crate::engine::loss::replay::Pending;
-use crate::engine::private::{InodeState, Unsent};
 use crate::inode::state::FileState;
 
 const NAME: &str = "replay";

@@ -82,7 +82,7 @@ impl Copies {
 
     /// Keeps only the name as evidence for a file with which a program has replaced the snapshot's, as `sed -i` does.
     /// A move keeps the modification time, which is then older than the copy.
-    pub fn note_rewrites(&mut self, [now, old]: &[Side; 2]) {
+    pub fn record_rewrites(&mut self, [now, old]: &[Side; 2]) {
         for (path, entry) in &now.entries {
             if entry.attr.kind == FileKind::File
                 && entry.attr.mtime >= entry.attr.crtime

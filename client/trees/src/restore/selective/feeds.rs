@@ -85,7 +85,7 @@ pub(crate) async fn read(
     reader.trail.settle_junctions();
     if let Some(copies) = &mut reader.copies {
         copies.is_complete = is_complete;
-        copies.note_rewrites(sides);
+        copies.record_rewrites(sides);
     }
     Ok(reader.copies)
 }

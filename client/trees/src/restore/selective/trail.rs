@@ -167,7 +167,7 @@ impl Trail {
             None => change.action == ChangeAction::Removed && (is_top || after.is_some()),
         };
         if from.is_some() || change.action == ChangeAction::Removed {
-            self.note_above(authors, inode, from.map(|_| to));
+            self.record_above(authors, inode, from.map(|_| to));
         }
         let Changes { any, created, moved, access, removed, named, is_unlinked_outside, .. } =
             self.changes.entry(inode).or_default();
@@ -189,7 +189,7 @@ impl Trail {
     }
 
     /// An inode was moved to `to`, or removed. A directory above the tree takes the tree along.
-    fn note_above(&mut self, authors: Authors, inode: InodeId, to: Option<&Levels>) {
+    fn record_above(&mut self, authors: Authors, inode: InodeId, to: Option<&Levels>) {
         let Some(depth) = self.above.iter().chain(&self.tops[..1]).position(|it| *it == inode) else { return };
         if let Some(to) = to {
             self.above.splice(..depth, to.iter().map(|(directory, _)| *directory));

@@ -18,7 +18,7 @@ use std::time::Duration;
 use dfs_cli::cluster_status::liveness_name;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::Timestamp;
-use dfs_proto::msg::admin::{DatanodeStatus, Duty, Liveness, NamenodeDisk, Status};
+use dfs_proto::msg::admin::{AdminState, DatanodeStatus, Liveness, NamenodeDisk, Status};
 use dfs_proto::msg::backup::SafeMode;
 use dfs_proto::msg::calls;
 use dfs_proto::msg::group::GroupStatus;
@@ -301,9 +301,9 @@ pub fn datanode_object(node: &DatanodeStatus, names: &NodeNames) -> Value {
     });
     json!({
         "node": node.node, "name": names.of(node.node), "addr": node.addr, "state": liveness_name(node.liveness),
-        "duty": duty_name(&node.duty),
-        "maintenance_until": match node.duty {
-            Duty::Maintenance { until } => Some(units::utc_time(until)),
+        "duty": admin_state_name(&node.admin_state),
+        "maintenance_until": match node.admin_state {
+            AdminState::Maintenance { until } => Some(units::utc_time(until)),
             _ => None,
         },
         "drain": node.drain.map(|left| json!({
@@ -311,7 +311,7 @@ pub fn datanode_object(node: &DatanodeStatus, names: &NodeNames) -> Value {
         })),
         "silent_ms": node.silent_ms, "replicas": node.replicas, "digest_agrees": node.digest_agrees,
         "skew_ms": node.skew_ms, "scrub": scrub, "slow": node.slow, "rack": node.rack,
-        "pace": { "syncs": node.pace.syncs, "sync_ms": node.pace.sync_ms },
+        "pace": { "syncs": node.sync_latency.syncs, "sync_ms": node.sync_latency.sync_ms },
         "volumes": node.volumes.iter().map(|volume| json!({
             "path": volume.path, "total_bytes": volume.total_bytes, "free_bytes": volume.free_bytes,
             "chunks": volume.chunks, "failed": volume.failed, "draining": volume.draining,
@@ -328,14 +328,14 @@ pub fn balance_object(status: &Status) -> Value {
     })
 }
 
-pub fn duty_name(duty: &Duty) -> &'static str {
-    match duty {
-        Duty::Serving => "serving",
-        Duty::Maintenance { .. } => "maintenance",
-        Duty::Decommissioning { .. } => "decommissioning",
-        Duty::Decommissioned { .. } => "decommissioned",
-        Duty::Removing { .. } => "removing",
-        Duty::Removed { .. } => "removed",
+pub fn admin_state_name(admin_state: &AdminState) -> &'static str {
+    match admin_state {
+        AdminState::Serving => "serving",
+        AdminState::Maintenance { .. } => "maintenance",
+        AdminState::Decommissioning { .. } => "decommissioning",
+        AdminState::Decommissioned { .. } => "decommissioned",
+        AdminState::Removing { .. } => "removing",
+        AdminState::Removed { .. } => "removed",
     }
 }
 

@@ -5,7 +5,7 @@ use dfs_cli::context::Context;
 use dfs_cli::error::{Failure, Result};
 use dfs_cli::{node_names, text, units};
 use dfs_client::api::groups::others;
-use dfs_proto::msg::admin::{Duty, Liveness};
+use dfs_proto::msg::admin::{AdminState, Liveness};
 use dfs_proto::msg::diagnose::{Amount, Forecast};
 use dfs_proto::{ErrorKind, NodeId};
 use serde_json::json;
@@ -98,7 +98,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let forecast = cluster.dfs.forecast(&dead).await?;
     let writable = left.iter().filter(|node| {
         let has_volume = node.volumes.iter().any(|volume| volume.failed.is_none() && !volume.draining);
-        node.liveness == Liveness::Live && node.duty == Duty::Serving && has_volume
+        node.liveness == Liveness::Live && node.admin_state == AdminState::Serving && has_volume
     });
     let outcome = Outcome {
         estimate: Estimate::of(&forecast, args.rate),

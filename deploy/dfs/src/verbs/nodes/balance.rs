@@ -11,10 +11,10 @@ use dfs_cli::totals::Totals;
 use dfs_cli::units;
 use dfs_client::{Dfs, Options};
 use dfs_proto::limits::BALANCE_POINTS_MAX;
-use dfs_proto::msg::admin::{Balance, DatanodeStatus, Duty, Liveness, Status};
+use dfs_proto::msg::admin::{AdminState, Balance, DatanodeStatus, Liveness, Status};
 use serde_json::json;
 
-use crate::verbs::monitor::status::{self, duty_name};
+use crate::verbs::monitor::status::{self, admin_state_name};
 
 /// Show or configure the balancing of disk usage across datanodes
 #[derive(clap::Args, Debug)]
@@ -44,7 +44,7 @@ enum Switch {
 
 const POLL: Duration = Duration::from_millis(500);
 /// The interval between progress lines if the output is not a terminal.
-const TELL_EVERY: Duration = Duration::from_secs(10);
+const REPORT_EVERY: Duration = Duration::from_secs(10);
 /// How long the cluster must stay balanced before the wait ends. The leader checks once a second, and heartbeats come
 /// once a second.
 const SETTLED: Duration = Duration::from_secs(4);
@@ -94,7 +94,7 @@ async fn wait(context: &Context, dfs: &Dfs) -> Result<Totals> {
         } else if even_since.get_or_insert_with(Instant::now).elapsed() >= SETTLED {
             return Ok(totals);
         }
-        let every = if context.out.stderr_is_terminal { Duration::from_secs(1) } else { TELL_EVERY };
+        let every = if context.out.stderr_is_terminal { Duration::from_secs(1) } else { REPORT_EVERY };
         if told.is_none_or(|told| told.elapsed() >= every) {
             context.out.note(summary(status));
             told = Some(Instant::now());
@@ -106,10 +106,10 @@ async fn wait(context: &Context, dfs: &Dfs) -> Result<Totals> {
 fn show(context: &Context, status: &Status, names: &NodeNames) -> Result {
     if context.out.json {
         let node = |node: &DatanodeStatus| {
-            let (total, free) = room(node);
+            let (total, free) = space(node);
             json!({
                 "node": node.node, "name": names.of(node.node), "state": liveness_name(node.liveness),
-                "duty": duty_name(&node.duty), "total_bytes": total, "free_bytes": free,
+                "duty": admin_state_name(&node.admin_state), "total_bytes": total, "free_bytes": free,
                 "full_percent": full(node),
             })
         };
@@ -120,11 +120,11 @@ fn show(context: &Context, status: &Status, names: &NodeNames) -> Result {
     }
     let mut table = Table::new(["NODE", "STATE", "ADMIN", "USED", "SIZE", "USE%"]).right(3..6);
     for node in &status.datanodes {
-        let (total, free) = room(node);
+        let (total, free) = space(node);
         table.row([
             &names.of(node.node),
             liveness_name(node.liveness),
-            duty_name(&node.duty),
+            admin_state_name(&node.admin_state),
             &units::human(total.saturating_sub(free)),
             &units::human(total),
             &full(node).map_or("-".to_owned(), |full| format!("{full:.1}%")),
@@ -167,20 +167,23 @@ fn summary(status: &Status) -> String {
 }
 
 /// The total and the free bytes of the working disks.
-fn room(node: &DatanodeStatus) -> (u64, u64) {
+fn space(node: &DatanodeStatus) -> (u64, u64) {
     let good = || node.volumes.iter().filter(|volume| volume.failed.is_none() && !volume.draining);
     (good().map(|volume| volume.total_bytes).sum(), good().map(|volume| volume.free_bytes).sum())
 }
 
 /// The disk usage in percent, or `None` without a disk.
 fn full(node: &DatanodeStatus) -> Option<f64> {
-    let (total, free) = room(node);
+    let (total, free) = space(node);
     (total > 0).then(|| total.saturating_sub(free) as f64 * 100.0 / total as f64)
 }
 
 /// The difference in percentage points between the fullest and the emptiest datanode that is live and in service.
 pub fn apart(status: &Status) -> f64 {
-    let serving = status.datanodes.iter().filter(|node| node.liveness == Liveness::Live && node.duty == Duty::Serving);
+    let serving = status
+        .datanodes
+        .iter()
+        .filter(|node| node.liveness == Liveness::Live && node.admin_state == AdminState::Serving);
     let shares: Vec<f64> = serving.filter_map(full).collect();
     let most = shares.iter().copied().reduce(f64::max).unwrap_or(0.0);
     most - shares.iter().copied().reduce(f64::min).unwrap_or(0.0)

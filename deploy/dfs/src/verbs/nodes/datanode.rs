@@ -1,5 +1,5 @@
 mod add;
-mod duty;
+mod admin_state;
 mod empty_trash;
 mod list;
 mod withdraw;
@@ -48,7 +48,7 @@ enum Task {
     /// Create and start a datanode in a local cluster (one created by `dfs up`)
     Add(add::Args),
     /// Copy a datanode's chunks to other datanodes so that it can be removed
-    Decommission(duty::Decommission),
+    Decommission(admin_state::Decommission),
     /// Return a datanode to service from maintenance or decommissioning
     Recommission {
         /// Datanode name, ID, host name or address
@@ -56,9 +56,9 @@ enum Task {
         node: String,
     },
     /// Allow a datanode to go offline temporarily without re-replication
-    Maintenance(duty::Maintenance),
+    Maintenance(admin_state::Maintenance),
     /// Permanently remove a datanode that is decommissioned, dead or has never joined; its ID is never reused
-    Remove(duty::Remove),
+    Remove(admin_state::Remove),
     /// Free the disk space of deleted replicas now, instead of after `trash_delay_s`
     EmptyTrash(empty_trash::Args),
 }
@@ -81,10 +81,10 @@ pub async fn run(context: &Context, args: Args) -> Result {
         }
         (Some(Task::List), _) => list::run(context).await,
         (Some(Task::Add(args)), _) => add::run(context, args).await,
-        (Some(Task::Decommission(args)), _) => duty::decommission(context, args).await,
-        (Some(Task::Recommission { node }), _) => duty::recommission(context, &node).await,
-        (Some(Task::Maintenance(args)), _) => duty::maintenance(context, args).await,
-        (Some(Task::Remove(args)), _) => duty::remove(context, args).await,
+        (Some(Task::Decommission(args)), _) => admin_state::decommission(context, args).await,
+        (Some(Task::Recommission { node }), _) => admin_state::recommission(context, &node).await,
+        (Some(Task::Maintenance(args)), _) => admin_state::maintenance(context, args).await,
+        (Some(Task::Remove(args)), _) => admin_state::remove(context, args).await,
         (Some(Task::EmptyTrash(args)), _) => empty_trash::run(context, args).await,
         (None, Some(config)) => serve(config).await,
         // Clap requires one of the two.

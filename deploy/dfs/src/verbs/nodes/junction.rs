@@ -10,7 +10,7 @@ use dfs_cli::path::DfsPath;
 use dfs_cli::remote::Remote;
 use dfs_cli::table::Table;
 use dfs_cli::text::quote;
-use dfs_cli::{governed, operands, users};
+use dfs_cli::{operands, quota_domains, users};
 use dfs_client::api::groups::{group_of, others};
 use dfs_client::api::junctions;
 use dfs_proto::msg::groups::GroupId;
@@ -181,7 +181,12 @@ async fn list(context: &Context, remote: &Remote) -> Result {
     } else {
         let mut table = Table::new(["ID", "GROUP", "STATE", "PATH"]);
         for Entry { id, path, state, .. } in &entries {
-            table.row([id.to_string(), id.group().to_string(), state.name().into(), governed::cell(context, path)]);
+            table.row([
+                id.to_string(),
+                id.group().to_string(),
+                state.name().into(),
+                quota_domains::cell(context, path),
+            ]);
         }
         context.out.table(&table)?;
     }

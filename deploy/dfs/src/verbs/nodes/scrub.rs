@@ -36,7 +36,7 @@ pub struct Args {
 
 const POLL: Duration = Duration::from_millis(500);
 /// The interval between progress lines if the output is not a terminal.
-const TELL_EVERY: Duration = Duration::from_secs(10);
+const REPORT_EVERY: Duration = Duration::from_secs(10);
 /// If a datanode has not accepted the request after this long, the request was lost and the command repeats it.
 const REPEAT: Duration = Duration::from_secs(10);
 
@@ -101,7 +101,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             dfs.scrub(untold).await?;
             repeated = Instant::now();
         }
-        let every = if context.out.stderr_is_terminal { Duration::from_secs(1) } else { TELL_EVERY };
+        let every = if context.out.stderr_is_terminal { Duration::from_secs(1) } else { REPORT_EVERY };
         if told.is_none_or(|told| told.elapsed() >= every) {
             context.out.note(format!("{} left, {}", plural(left, "replica"), units::human(left_bytes)));
             told = Some(Instant::now());

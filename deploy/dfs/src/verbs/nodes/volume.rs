@@ -12,7 +12,7 @@ use dfs_cli::units;
 use dfs_client::{Dfs, Options};
 use dfs_proto::ErrorKind;
 use dfs_proto::class::Class;
-use dfs_proto::msg::admin::{DatanodeStatus, Duty, Liveness, Status};
+use dfs_proto::msg::admin::{AdminState, DatanodeStatus, Liveness, Status};
 use dfs_proto::msg::data::{Manage, ManageReply};
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::msg::node::VolumeStatus;
@@ -162,7 +162,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
         labelled.map_err(|error| Failure::from(error).cause("the volume was added, but its class was not set"))?;
         said = format!("{} is a volume of {name} and has {now}", escape(&path));
     }
-    if matches!(request, Manage::AddVolume { .. }) && !matches!(node.duty, Duty::Serving | Duty::Maintenance { .. }) {
+    if matches!(request, Manage::AddVolume { .. })
+        && !matches!(node.admin_state, AdminState::Serving | AdminState::Maintenance { .. })
+    {
         context.out.warning(format!(
             "{name} is leaving the cluster, so it adopts no replicas until you run `dfs datanode recommission {}`",
             names.argument(node.node)

@@ -7,7 +7,7 @@ use dfs_cli::error::{Failure, Result, Tally};
 use dfs_cli::role;
 use dfs_cli::text::escape;
 use dfs_rpc::encryption::{Encryption, is_encrypted};
-use dfs_rpc::{HomeError, config_file};
+use dfs_rpc::{DataDirError, config_file};
 use serde::de::IgnoredAny;
 use serde_json::json;
 
@@ -57,7 +57,7 @@ pub fn run(context: &Context, args: &Args) -> Result {
 fn handle(context: &Context, task: &Task, encryption: &Encryption, dir: &Path) -> Result {
     // An unmounted or unreadable disk may still need the old master key.
     let encrypted = is_encrypted(dir).map_err(|error| match error {
-        HomeError::Io { path, source } => Failure::local(&path, &source),
+        DataDirError::Io { path, source } => Failure::local(&path, &source),
         error => Failure::failed(error.to_string()),
     })?;
     let done = match task {

@@ -198,7 +198,7 @@ impl Datanode {
             now: Timestamp { secs: now.as_secs() as i64, nanos: now.subsec_nanos() },
             skew: None,
             scrub: Default::default(),
-            pace: Default::default(),
+            sync_latency: Default::default(),
             rack: self.rack.clone(),
         }
     }

@@ -169,7 +169,7 @@ impl Network {
 
     /// Makes the datagrams of a GSO batch travel separately, as on a physical link. Virtual devices keep a batch
     /// together, so its datagrams would all be lost together.
-    pub fn part_trains(&self) -> Result<()> {
+    pub fn split_datagram_batches(&self) -> Result<()> {
         self.places
             .values()
             .try_for_each(|place| self.ip(&format!("-n {} link set eth0 gso_max_segs 1", place.namespace)))

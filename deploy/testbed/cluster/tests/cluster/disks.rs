@@ -31,7 +31,7 @@ fn store(path: &Path, number: u64) -> std::io::Result<()> {
 }
 
 /// Retries `store` until the space of deleted or truncated data has been freed.
-fn store_when_there_is_room(path: &Path, number: u64) {
+fn store_when_there_is_space(path: &Path, number: u64) {
     let end = Instant::now() + DEADLINE;
     while let Err(error) = store(path, number) {
         assert_eq!(error.kind(), ErrorKind::StorageFull, "{error}");
@@ -71,7 +71,7 @@ fn a_full_cluster_says_so_keeps_what_it_has_and_takes_writes_again_once_somethin
     fs::create_dir(bed.mount().join("dir")).unwrap();
     fs::remove_file(path(stored)).unwrap();
     (0..stored / 2).for_each(|number| fs::remove_file(path(number)).unwrap());
-    store_when_there_is_room(&bed.mount().join("again"), 1000);
+    store_when_there_is_space(&bed.mount().join("again"), 1000);
     expect_stored(&bed.mount().join("again"), 1000);
     (stored / 2..stored).for_each(|number| expect_stored(&path(number), number));
     // The last file went to the first datanodes that had space again. Repair adds the third replica.
@@ -87,7 +87,7 @@ fn the_status_says_when_only_one_datanode_has_free_space() {
 }
 
 #[test]
-fn a_namenode_whose_disk_is_full_says_so_and_makes_nothing_new_until_it_has_room() {
+fn a_namenode_whose_disk_is_full_says_so_and_makes_nothing_new_until_it_has_space() {
     let bed = Bed::start(1, 3, &["--fs", "xfs:400M"]);
     wait_for_health(&bed, "HEALTH_OK");
     let disk = bed.cluster.status().unwrap()["namenode_disks"][0].clone();
@@ -161,7 +161,7 @@ fn wait_for_health(bed: &Bed, wanted: &str) {
 }
 
 #[test]
-fn a_namenode_whose_disk_fills_while_it_is_stopped_starts_with_the_room_that_it_has_kept() {
+fn a_namenode_whose_disk_fills_while_it_is_stopped_starts_with_the_space_that_it_has_kept() {
     let bed = Bed::start(1, 3, &["--fs", "xfs:400M"]);
     fs::create_dir(bed.mount().join("dir")).unwrap();
     let namenode = &bed.cluster.namenodes()[0];
@@ -176,13 +176,13 @@ fn a_namenode_whose_disk_fills_while_it_is_stopped_starts_with_the_room_that_it_
 }
 
 #[test]
-fn room_of_dead_bytes_comes_back_although_something_in_each_chunk_lives() {
+fn space_of_dead_bytes_comes_back_although_something_in_each_chunk_lives() {
     let bed = Bed::start(1, 3, &["--fs", "xfs:400M"]);
     let path = |number: u64| bed.mount().join(format!("file{number}"));
     // Write twice as much as the disks hold, and keep a 64th of each file.
     let files = 48;
     for number in 0..files {
-        store_when_there_is_room(&path(number), number);
+        store_when_there_is_space(&path(number), number);
         cut(&path(number));
     }
     for number in 0..files {
@@ -201,7 +201,7 @@ fn fill(folder: &Path) -> u64 {
 }
 
 #[test]
-fn dead_bytes_give_their_room_back_on_disks_that_are_full_to_the_last_byte() {
+fn dead_bytes_give_their_space_back_on_disks_that_are_full_to_the_last_byte() {
     let bed = Bed::start(1, 3, &["--fs", "xfs:400M"]);
     let path = |number: u64| bed.mount().join(format!("file{number}"));
     // Write whole chunks, and then fill the rest of their disks.
@@ -219,7 +219,7 @@ fn dead_bytes_give_their_room_back_on_disks_that_are_full_to_the_last_byte() {
         std::thread::park_timeout(Duration::from_millis(200));
     }
     (0..files).for_each(|number| cut(&path(number)));
-    store_when_there_is_room(&path(files), files);
+    store_when_there_is_space(&path(files), files);
     expect_stored(&path(files), files);
     folders.iter().for_each(|folder| fs::remove_file(folder.join("fill")).unwrap());
     bed.expect_healthy();

@@ -43,7 +43,7 @@ fn a_slow_link_does_not_carry_what_is_read_from_every_replica() {
 fn start() -> (Bed, Network) {
     let bed = Bed::start_with_default_mounts(1, 3, 2, &["--netns"]);
     let network = Network::of(&bed.cluster).unwrap();
-    network.part_trains().unwrap();
+    network.split_datagram_batches().unwrap();
     (bed, network)
 }
 

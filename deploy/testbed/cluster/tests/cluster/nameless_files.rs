@@ -36,10 +36,10 @@ impl Session<'_> {
             acked_below: number,
             caller: Caller::ROOT,
             op,
-            life: None,
+            cache_stream: None,
             hadoop: None,
         }) {
-            Ok(MetaReply::Mutated(reply) | MetaReply::MutatedWatched { reply, .. }) => reply,
+            Ok(MetaReply::Mutated(reply) | MetaReply::MutatedWithChanges { reply, .. }) => reply,
             other => panic!("{other:?}"),
         }
     }

@@ -257,7 +257,7 @@ fn a_mount_that_dies_leaves_what_it_has_synced_and_its_directories_to_everybody(
 }
 
 #[test]
-fn private_directories_outlive_the_leader_and_are_seen_whole_after_it() {
+fn delegated_directories_outlive_the_leader_and_are_seen_whole_after_it() {
     promised("Before another client sees anything in a delegated directory, all of it is committed");
     let bed = Bed::start_with_default_mounts(3, 3, 1, &[]);
     let mounted = Mount::point(&bed, "private");

@@ -135,7 +135,7 @@ fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
     assert!(refusal.to_string().contains("can finalize the upgrade"), "{refusal}");
 
     let open = MetaRequest::OpenSession { description: "an old mount".into() };
-    let Ok(MetaReply::GovernedSession(grant)) = ask_as_previous(&cluster, &open) else { panic!("no session") };
+    let Ok(MetaReply::SessionWithDomains(grant)) = ask_as_previous(&cluster, &open) else { panic!("no session") };
     expect_error(cluster.run(["upgrade", "finalize"]), "(an old mount) runs the previous release");
     let id = RequestId { session: grant.session, number: 1 };
     let close = MetaRequest::Mutate {
@@ -143,7 +143,7 @@ fn an_upgrade_is_finalized_only_on_request_and_without_the_previous_release() {
         acked_below: 0,
         caller: Caller::ROOT,
         op: Op::CloseSession,
-        life: None,
+        cache_stream: None,
         hadoop: None,
     };
     ask_as_previous(&cluster, &close).unwrap();

@@ -310,10 +310,10 @@ impl Bed {
         Ok(Node { id: me.id, name, disks, ip: ip(2, id), config: Config::Datanode(Box::new(config)), running: None })
     }
 
-    /// A client on its own machine. With `remember`, it caches names like a mount. With `write_behind`, it is like a
+    /// A client on its own machine. With `cache_metadata`, it caches names like a mount. With `write_behind`, it is like a
     /// mount with `-o deferred_close`.
-    pub async fn client(&self, id: u64, remember: bool, write_behind: bool) -> Result<Dfs> {
-        self.client_with(id, 200 + id, Options { remember, write_behind, ..Options::default() }).await
+    pub async fn client(&self, id: u64, cache_metadata: bool, write_behind: bool) -> Result<Dfs> {
+        self.client_with(id, 200 + id, Options { cache_metadata, write_behind, ..Options::default() }).await
     }
 
     /// Another client with the observer's key.

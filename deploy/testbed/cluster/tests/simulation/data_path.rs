@@ -125,7 +125,8 @@ fn a_sequential_write_hashes_each_byte_about_three_times() {
 fn small_synced_writes_do_not_wait_for_a_stream_that_has_filled_the_write_buffer() {
     simulate(async {
         let (bed, piece) = (Bed::start(1).await?, noise(MIB));
-        let options = Options { remember: true, write_behind: true, dirty_max_bytes: 32 << 20, ..Options::default() };
+        let options =
+            Options { cache_metadata: true, write_behind: true, dirty_max_bytes: 32 << 20, ..Options::default() };
         let mount = bed.client_with(4, 204, options).await?;
         let (log, stream) = (mount.create_file(&ROOT, "/log").await?, mount.create_file(&ROOT, "/stream").await?);
         let append = async |number: u64| {

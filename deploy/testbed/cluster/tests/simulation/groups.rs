@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use dfs_client::api::groups;
 use dfs_client::{Caller, Dfs, Options};
-use dfs_proto::msg::admin::{Duty, DutyChange, Liveness};
+use dfs_proto::msg::admin::{AdminState, AdminStateChange, Liveness};
 use dfs_proto::msg::data::{Manage, ManageReply};
 use dfs_proto::msg::group::GroupRequest;
 use dfs_proto::msg::groups::{GROUP_INODES, GroupId};
@@ -74,8 +74,8 @@ fn kind<T>(result: dfs_client::Result<T>) -> Option<ErrorKind> {
     result.err().map(|error| error.kind)
 }
 
-async fn duty(dfs: &Dfs, node: NodeId) -> Result<Duty> {
-    Ok(dfs.status_any().await?.datanodes.iter().find(|it| it.node == node).context("no such datanode")?.duty)
+async fn admin_state(dfs: &Dfs, node: NodeId) -> Result<AdminState> {
+    Ok(dfs.status_any().await?.datanodes.iter().find(|it| it.node == node).context("no such datanode")?.admin_state)
 }
 
 #[test]
@@ -186,23 +186,31 @@ fn a_datanode_leaves_only_when_no_group_needs_it() {
             Ok(first.status_any().await?.datanodes.iter().any(|it| it.liveness == Liveness::Dead))
         })
         .await?;
-        ensure!(first.change_duty(node, DutyChange::Remove, true).await?.lost_files == ["/only (group 1)"]);
-        ensure!(kind(first.change_duty(node, DutyChange::Remove, false).await) == Some(ErrorKind::NotEmpty));
+        ensure!(
+            first.change_admin_state(node, AdminStateChange::Remove, true).await?.lost_files == ["/only (group 1)"]
+        );
+        ensure!(
+            kind(first.change_admin_state(node, AdminStateChange::Remove, false).await) == Some(ErrorKind::NotEmpty)
+        );
 
         // Group 0 has nothing on the datanode. Group 1 first cannot copy its chunk, and then is silent.
-        first.change_duty(node, DutyChange::Decommission, false).await?;
+        first.change_admin_state(node, AdminStateChange::Decommission, false).await?;
         sleep(Duration::from_secs(5)).await;
         bed.groups[0].stop().await?;
         sleep(Duration::from_secs(10)).await;
-        ensure!(matches!(duty(&first, node).await?, Duty::Decommissioning { .. }));
-        ensure!(kind(first.change_duty(node, DutyChange::Remove, false).await) == Some(ErrorKind::WouldBlock));
+        ensure!(matches!(admin_state(&first, node).await?, AdminState::Decommissioning { .. }));
+        ensure!(
+            kind(first.change_admin_state(node, AdminStateChange::Remove, false).await) == Some(ErrorKind::WouldBlock)
+        );
 
         bed.make_whole();
         bed.groups[0].start();
-        until("the decommission ends", async || Ok(matches!(duty(&first, node).await?, Duty::Decommissioned { .. })))
-            .await?;
+        until("the decommission ends", async || {
+            Ok(matches!(admin_state(&first, node).await?, AdminState::Decommissioned { .. }))
+        })
+        .await?;
         bed.stop_node(at).await;
-        first.change_duty(node, DutyChange::Remove, false).await?;
+        first.change_admin_state(node, AdminStateChange::Remove, false).await?;
         ensure!(second.status_any().await?.removed == [node]);
         ensure!(second.read_file(&ROOT, "/only").await? == "/only");
         Ok(())

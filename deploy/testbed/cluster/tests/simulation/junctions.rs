@@ -276,16 +276,16 @@ fn a_policy_reaches_a_junction_and_a_quota_above_it_is_refused() {
             (top, Some(2), Some(2)),
         ] {
             dfs.set_policy(directory, policy(set)).await?;
-            ensure!(dfs.governance(junction).await?.policy == policy(expected));
+            ensure!(dfs.effective_policy(junction).await?.policy == policy(expected));
         }
-        let sources = dfs.governance(junction).await?.directories.into_iter().map(|it| it.policy.replication);
+        let sources = dfs.effective_policy(junction).await?.directories.into_iter().map(|it| it.policy.replication);
         ensure!(sources.eq([None, Some(2)]));
         let quota = Quota { bytes: Some(1 << 20), files: None };
         ensure!(dfs.set_quota(top, quota).await.is_err_and(|error| error.message.contains("junction")));
         dfs.set_quota(junction, quota).await?;
         ensure!(dfs.space(junction).await?.total_bytes == 1 << 20);
-        let governed: Vec<_> = dfs.governed_directories().await?.into_iter().map(|(path, _)| path).collect();
-        ensure!(governed == [&b"/top"[..], b"/top/j"]);
+        let quota_domains: Vec<_> = dfs.quota_domains().await?.into_iter().map(|(path, _)| path).collect();
+        ensure!(quota_domains == [&b"/top"[..], b"/top/j"]);
         Ok(())
     });
 }
@@ -305,12 +305,12 @@ fn a_junction_never_keeps_the_policy_of_its_old_place() {
         let empty = add(dfs, top, "empty").await?;
         dfs.rmdir(&ROOT, top, &name("empty")).await?;
         junctions::attach(dfs, &ROOT, safe, &name("empty"), empty).await?;
-        ensure!(dfs.governance(empty).await?.policy == policy(Some(3)));
+        ensure!(dfs.effective_policy(empty).await?.policy == policy(Some(3)));
 
         tokio::try_join!(moved(top, "j"), dfs.set_policy(safe, policy(Some(2))))?;
         let has_policy = async || Ok(dfs.resolve(&ROOT, "/safe/j/d/in").await?.replication == 2);
         crate::groups::until("the file has the new policy", has_policy).await?;
-        ensure!(dfs.governance(junction).await?.policy == policy(Some(2)));
+        ensure!(dfs.effective_policy(junction).await?.policy == policy(Some(2)));
         Ok(())
     });
 }

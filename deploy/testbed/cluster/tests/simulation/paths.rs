@@ -7,7 +7,7 @@ use bytes::Bytes;
 use dfs_client::api::reachability::problems;
 use dfs_client::{Caller, Dfs, InodeId};
 use dfs_proto::NodeId;
-use dfs_proto::msg::admin::{DatanodeStatus, Duty, DutyChange, Liveness};
+use dfs_proto::msg::admin::{AdminState, AdminStateChange, DatanodeStatus, Liveness};
 use tokio::time::{Instant, sleep};
 
 use crate::bed::{Bed, Hardware, ip};
@@ -53,7 +53,7 @@ fn a_datanode_that_joins_behind_a_firewall_is_never_live_in_any_group() {
         put(bed, "/file").await?;
         bed.fabric.admit_only_replies(ip(2, 4), &[]);
         bed.add_datanode()?;
-        bed.observer.change_duty(NodeId(101), DutyChange::Decommission, false).await?;
+        bed.observer.change_admin_state(NodeId(101), AdminStateChange::Decommission, false).await?;
         for _ in 0..2 {
             for admin in &admins {
                 until("dn4 counts as dead", async || {
@@ -68,8 +68,10 @@ fn a_datanode_that_joins_behind_a_firewall_is_never_live_in_any_group() {
         }
         assert!(is(&bed.observer, 1, |it| it.replicas > 0).await?);
         bed.fabric.mend_all();
-        until("dn1 is empty", async || is(&bed.observer, 1, |it| matches!(it.duty, Duty::Decommissioned { .. })).await)
-            .await?;
+        until("dn1 is empty", async || {
+            is(&bed.observer, 1, |it| matches!(it.admin_state, AdminState::Decommissioned { .. })).await
+        })
+        .await?;
         until("the warning ends", async || Ok(problems(&bed.observer).await?.is_empty())).await
     });
 }
@@ -81,8 +83,8 @@ fn replicas_behind_a_new_firewall_stop_counting() {
         for number in [2, 3] {
             bed.fabric.admit_only_replies(ip(2, number), &[]);
         }
-        let maintenance = DutyChange::Maintenance { for_ms: 1000 };
-        let is_needed = async || Ok(bed.observer.change_duty(NodeId(101), maintenance, true).await?.lost > 0);
+        let maintenance = AdminStateChange::Maintenance { for_ms: 1000 };
+        let is_needed = async || Ok(bed.observer.change_admin_state(NodeId(101), maintenance, true).await?.lost > 0);
         assert!(!is_needed().await?);
         until("dn1 has the only replica", is_needed).await?;
         assert!(is(&bed.observer, 1, |it| it.liveness == Liveness::Live).await?);
@@ -95,7 +97,7 @@ fn replicas_behind_a_new_firewall_stop_counting() {
 fn a_replica_that_only_namenodes_can_reach_replaces_no_other() {
     with_datanodes(3, async |bed| {
         put(bed, "/file").await?;
-        bed.observer.change_duty(NodeId(101), DutyChange::Decommission, false).await?;
+        bed.observer.change_admin_state(NodeId(101), AdminStateChange::Decommission, false).await?;
         bed.fabric.admit_only_replies(ip(2, 4), &[1, 2, 3].map(|number| ip(1, number)));
         bed.add_datanode()?;
         until("dn4 counts as dead", async || is(&bed.observer, 4, |it| it.liveness == Liveness::Dead).await).await?;
@@ -131,7 +133,7 @@ fn repair_copies_from_the_source_that_its_target_can_reach() {
         bed.fabric.cut(ip(2, 4), ip(2, 2));
         bed.add_datanode()?;
         until("both directions are named", async || Ok(problems(&bed.observer).await?.len() == 2)).await?;
-        bed.observer.change_duty(NodeId(101), DutyChange::Decommission, false).await?;
+        bed.observer.change_admin_state(NodeId(101), AdminStateChange::Decommission, false).await?;
         until("dn1 is empty", async || is(&bed.observer, 1, |it| it.replicas == 0).await).await?;
         assert!(is(&bed.observer, 4, |it| it.replicas > 0).await?);
         Ok(())

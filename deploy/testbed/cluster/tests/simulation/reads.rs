@@ -40,7 +40,8 @@ pub async fn of_a_data_set() -> Result<()> {
         }
         Ok(requests(&bed).await - before)
     };
-    let mount = async || bed.client_with(3, 203, Options { remember: true, atime: true, ..Options::default() }).await;
+    let mount =
+        async || bed.client_with(3, 203, Options { cache_metadata: true, atime: true, ..Options::default() }).await;
     let reader = bed.with_cache(mount().await?);
     let (first, second) = (pass(&reader).await?, pass(&reader).await?);
     println!("{first} and {second} requests to the leader for {FILES} files");
@@ -165,7 +166,7 @@ pub async fn after_changes() -> Result<()> {
         open().await?;
         sleep(Duration::from_secs(2)).await;
         changer.unlink(&ROOT, dir, &name("file")).await?;
-        let used = other.governance(dir).await?.own(dir).map(|own| own.usage.bytes);
+        let used = other.effective_policy(dir).await?.own(dir).map(|own| own.usage.bytes);
         ensure!(used == Some(0), "a cached open keeps {used:?} bytes of a removed file");
     }
     create(other, dir, "kept").await?;

@@ -51,7 +51,7 @@ impl KernelFiles for NoKernel {
 
 /// A client with the options and the tokens of a default mount.
 pub async fn mount(bed: &Bed, machine: u64) -> Result<Dfs> {
-    let options = Options { remember: true, write_behind: true, sync_on_close: true, ..Options::default() };
+    let options = Options { cache_metadata: true, write_behind: true, sync_on_close: true, ..Options::default() };
     let dfs = bed.client_with(machine, 200 + machine, options).await?;
     dfs_client::api::history::declare_mount(&dfs, true);
     dfs.ready().await?;

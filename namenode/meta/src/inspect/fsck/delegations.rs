@@ -12,7 +12,7 @@ pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> 
         let inode = InodeId(rows::key_number::<DelegationRow>(key, 0)?);
         let problem = match rows::inode(view, inode)? {
             None => "does not exist",
-            Some(row) if row.is_directory() && row.private() != Some(session) => "is not private to it",
+            Some(row) if row.is_directory() && row.delegated_to() != Some(session) => "is not private to it",
             Some(_) if rows::session(view, session)?.is_none() => "that session has ended",
             Some(_) if rows::get(view, &SessionDelegationRow::key(session, inode))?.is_none() => "is not in its index",
             Some(_) => return Ok(()),

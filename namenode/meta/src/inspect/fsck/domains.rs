@@ -11,10 +11,10 @@ use crate::state::rows::{self, Charge, Content, DirIndexRow, DomainRow, DueRow, 
 use crate::state::view::{Fault, View};
 
 pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> {
-    let Some(governed) = rows::governed(view)? else { return Ok(()) };
+    let Some(domains_row) = rows::quota_domains(view)? else { return Ok(()) };
     if found.is_partial() {
         rows::all_members(view, &mut |inode, member| check_member(view, inode, &member, found).map(drop))?;
-        return check_entries(view, governed.walks, found);
+        return check_entries(view, domains_row.walks, found);
     }
     let mut domains: BTreeMap<InodeId, (DomainRow, Charge)> = BTreeMap::new();
     rows::domains_from(view, InodeId(0), &mut |directory, row| {
@@ -22,8 +22,8 @@ pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> 
         Ok(true)
     })?;
     let walks = recount(view, &mut domains, found)?;
-    if walks != governed.walks {
-        found.broken(format!("{walks} walks are pending, but the counter is {}", governed.walks));
+    if walks != domains_row.walks {
+        found.broken(format!("{walks} walks are pending, but the counter is {}", domains_row.walks));
     }
     for (directory, (row, counted)) in &domains {
         if row.total != *counted {
@@ -38,8 +38,11 @@ pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> 
     for (directory, (row, _)) in &domains {
         active += usize::from(is_active(view, *directory, row)?);
     }
-    if active != governed.domains as usize {
-        found.broken(format!("{active} directories have a quota or a policy, but the counter is {}", governed.domains));
+    if active != domains_row.domains as usize {
+        found.broken(format!(
+            "{active} directories have a quota or a policy, but the counter is {}",
+            domains_row.domains
+        ));
     }
     check_entries(view, walks, found)?;
     super::owners::check(view, found)?;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dfs_proto::chunk::{digest_shard, replica_digest};
-use dfs_proto::msg::admin::Duty;
+use dfs_proto::msg::admin::AdminState;
 use dfs_proto::{ChunkId, NodeId};
 
 use super::tally::{self, Mismatch};
@@ -65,12 +65,14 @@ pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> 
             }
         }
     }
-    for (node, duty) in rows::duties(view)? {
-        if matches!(duty, Duty::Decommissioned { .. } | Duty::Removed { .. }) && holders.contains(&node) {
-            found.broken(format!("node {node} is {duty:?} but still holds replicas"));
+    for (node, admin_state) in rows::admin_states(view)? {
+        if matches!(admin_state, AdminState::Decommissioned { .. } | AdminState::Removed { .. })
+            && holders.contains(&node)
+        {
+            found.broken(format!("node {node} is {admin_state:?} but still holds replicas"));
         }
-        if registered.contains(&node) == matches!(duty, Duty::Removed { .. }) {
-            found.broken(format!("node {node} is {duty:?}, which contradicts the list of registered datanodes"));
+        if registered.contains(&node) == matches!(admin_state, AdminState::Removed { .. }) {
+            found.broken(format!("node {node} is {admin_state:?}, which contradicts the list of registered datanodes"));
         }
     }
     Ok(())

@@ -15,7 +15,7 @@ use crate::machine::stripes;
 use crate::state::extents;
 use crate::state::rows::{
     self, ChunkFileRow, ChunkRow, ChunkState, CompactionRow, Content, DecodingRow, ExtentRow, KeptRow, LostEndRow,
-    PastRow, RetainedRow,
+    PreImageRow, RetainedRow,
 };
 use crate::state::view::{Fault, Table, View};
 
@@ -171,8 +171,8 @@ fn count_recorded_users(view: &dyn View, tally: &mut Tally<Sum>) -> Result<(), F
 
 /// The bytes that only snapshots use.
 fn count_kept(view: &dyn View, tally: &mut Tally<Sum>, found: &mut Findings) -> Result<(), Fault> {
-    rows::try_scan_all::<PastRow>(view, &mut |key, PastRow(was)| {
-        let Some(was) = was.filter(|_| key.first().copied() == Table::Extents.past_code()) else { return Ok(()) };
+    rows::try_scan_all::<PreImageRow>(view, &mut |key, PreImageRow(was)| {
+        let Some(was) = was.filter(|_| key.first().copied() == Table::Extents.pre_image_code()) else { return Ok(()) };
         let ExtentRow { chunk, len, .. } = rows::decode::<ExtentRow>(key, &was)?;
         for sum in [Sum::Kept(chunk), Sum::AllKept, Sum::Live(chunk)] {
             tally.counted(sum, len.into());
@@ -215,7 +215,7 @@ fn check_chunk(
     if chunk >= next_chunk || GroupId::of_chunk(chunk) != GroupId::of_chunk(next_chunk) {
         found.broken_chunk(chunk, format!("chunk {chunk} has an ID that was never allocated"));
     }
-    if row.state == ChunkState::Gathering {
+    if row.state == ChunkState::Compacting {
         let has_record = rows::compaction(view, chunk)?.is_some() || stripes::is_member(view, chunk)?;
         if row.live_bytes > 0 || !has_record {
             let text = format!("unfinished compaction target {chunk} has {} live bytes;", row.live_bytes);
@@ -257,7 +257,7 @@ fn check_marks(view: &dyn View, found: &mut Findings) -> Result<(), Fault> {
         let chunk = ChunkId(rows::key_number::<CompactionRow>(key, 0)?);
         let wrong = match rows::chunk(view, chunk)? {
             None => "does not exist".to_string(),
-            Some(row) if row.state == ChunkState::Gathering && u64::from(row.len) != compaction.bytes() => {
+            Some(row) if row.state == ChunkState::Compacting && u64::from(row.len) != compaction.bytes() => {
                 format!("has {} bytes, while its pieces have {}", row.len, compaction.bytes())
             }
             Some(row) if matches!(row.state, ChunkState::Open { .. }) => "is open for a session".into(),

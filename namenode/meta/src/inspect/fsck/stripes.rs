@@ -80,7 +80,7 @@ fn stripe_problem(view: &dyn View, id: ChunkId, stripe: &StripeRow) -> Result<Op
     for (at, member) in stripe.members.iter().enumerate() {
         let (chunk, is_parity) = (member.chunk, at >= stripe.data().len());
         let is_written = is_parity && stripe.state == StripeState::Encoding;
-        let state = if is_written { ChunkState::Gathering } else { ChunkState::Sealed };
+        let state = if is_written { ChunkState::Compacting } else { ChunkState::Sealed };
         if !rows::chunk(view, chunk)?.is_some_and(|row| row.len == member.len && row.state == state) {
             return Ok(Some(format!("has member {chunk}, which is missing or has another length or state")));
         }

@@ -1,13 +1,13 @@
 use dfs_proto::limits::CHUNK_MAX;
-use dfs_proto::msg::admin::{Duty, FsckReport};
+use dfs_proto::msg::admin::{AdminState, FsckReport};
 use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace, Op};
 use dfs_proto::{Epoch, NodeId, XattrValue};
 
 use super::*;
-use crate::machine::command::Body;
+use crate::machine::command::Command;
 use crate::state::rows::{
-    AttentionRow, ChunkFileRow, ChunkRow, Content, DentryRow, DutyRow, InodeRow, Key, LostEndRow, NodeChunkRow, Row,
-    XattrRow,
+    AdminStateRow, AttentionRow, ChunkFileRow, ChunkRow, Content, DentryRow, InodeRow, Key, LostEndRow, NodeChunkRow,
+    Row, XattrRow,
 };
 use crate::state::view::Change;
 use crate::testing::{NODES, Rig, Watched, acl, name, xattr_name};
@@ -74,8 +74,8 @@ fn a_file_whose_replicas_are_all_damaged_is_named_and_one_with_a_good_one_is_deg
 #[test]
 fn a_node_that_is_done_and_has_replicas_is_a_contradiction() {
     let (mut rig, ..) = filled();
-    let duty = Duty::Decommissioned { since: dfs_proto::Timestamp::default() };
-    change(&mut rig, DutyRow::key(NODES[0]), Some(&DutyRow { duty }));
+    let admin_state = AdminState::Decommissioned { since: dfs_proto::Timestamp::default() };
+    change(&mut rig, AdminStateRow::key(NODES[0]), Some(&AdminStateRow { admin_state }));
     assert_eq!(everything(&rig, &|_| true).problems_total, 1);
 }
 
@@ -84,7 +84,7 @@ fn files_with_bytes_behind_a_lost_end_are_named_with_how_many() {
     let (mut rig, file, chunk) = filled();
     let cut = |rig: &mut Rig, len| {
         let row = rows::chunk(&rig.state, chunk).unwrap().unwrap();
-        rig.apply(Body::CutChunk { chunk, epoch: row.epoch, len, replicas: row.replicas }).unwrap();
+        rig.apply(Command::CutChunk { chunk, epoch: row.epoch, len, replicas: row.replicas }).unwrap();
         everything(rig, &|_| true)
     };
     let report = cut(&mut rig, 70);
@@ -146,7 +146,7 @@ fn damage_in_any_table_is_found() {
     assert!(finds(|rig, _, _| change(rig, LostEndRow::key(ChunkId(999)), Some(&LostEndRow { lost: 1 }))));
     assert!(finds(|rig, _, chunk| {
         let row = rows::chunk(&rig.state, chunk).unwrap().unwrap();
-        rig.apply(Body::CutChunk { chunk, epoch: row.epoch, len: 1, replicas: row.replicas }).unwrap();
+        rig.apply(Command::CutChunk { chunk, epoch: row.epoch, len: 1, replicas: row.replicas }).unwrap();
         change(rig, LostEndRow::key(chunk), None);
     }));
     assert!(finds(|rig, file, _| {

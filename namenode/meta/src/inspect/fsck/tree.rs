@@ -7,7 +7,7 @@ use dfs_proto::{FileKind, InodeId, Name};
 use super::tally::{self, Mismatch, Tally};
 use super::{Findings, each_inode, subtree};
 use crate::machine::ops::snapshot::of_whole_tree;
-use crate::machine::past;
+use crate::machine::pre_images;
 use crate::state::rows::{self, Content, DentryRow, DirIndexRow, InodeRow, RemovalRow, SnapshotsRow};
 use crate::state::view::{Fault, Table, View};
 
@@ -51,7 +51,7 @@ fn compare_all(view: &dyn View, found: &mut Findings) -> Result<Vec<Mismatch<Sum
         count_entries(view, tally, found)?;
         if let Some(snapshots) = &snapshots {
             // Its name is not stored.
-            let name = past::directory_name()?;
+            let name = pre_images::directory_name()?;
             count_name(view, (InodeId::ROOT, &name), snapshots.directory, FileKind::Directory, tally, found)?;
         }
         let tops = [InodeId::ROOT].into_iter().chain(snapshots.map(|row| row.directory));

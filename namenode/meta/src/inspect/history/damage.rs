@@ -9,10 +9,10 @@ use super::PAGE_BYTES;
 use crate::inspect::health::{self, Known};
 use crate::inspect::risk;
 use crate::machine::history::places::{Viewer, joined};
-use crate::machine::past::{self, Past, coverage};
+use crate::machine::pre_images::{self, SnapshotView, coverage};
 use crate::machine::tx::{Failure, refuse, settle};
 use crate::machine::{links, scope, tree};
-use crate::state::rows::{self, ExtentRow, PastRow, SnapshotRow};
+use crate::state::rows::{self, ExtentRow, PreImageRow, SnapshotRow};
 use crate::state::view::{Fault, Table, View};
 
 /// The extents of one file that `unreadable` examines. This bounds the work of a request.
@@ -32,7 +32,9 @@ pub fn unreadable(
         let mut found = Vec::new();
         for &file in files {
             scope::check_inode(view, key, file)??;
-            found.extend(past::within(view, file, |view, inode| is_unreadable(view, inode, known))?.then_some(file));
+            found.extend(
+                pre_images::within(view, file, |view, inode| is_unreadable(view, inode, known))?.then_some(file),
+            );
         }
         Ok(found)
     };
@@ -65,7 +67,10 @@ pub fn snapshot_paths(view: &dyn View, chunks: &[ChunkId]) -> Result<Vec<Option<
     }
     if !wanted.is_empty() {
         let snapshots = rows::snapshots(view)?;
-        rows::try_scan_prefix::<PastRow>(view, Table::Extents.past_code().as_slice(), &mut |key, PastRow(was)| {
+        rows::try_scan_prefix::<PreImageRow>(view, Table::Extents.pre_image_code().as_slice(), &mut |key,
+                                                                                                     PreImageRow(
+            was,
+        )| {
             let Some(was) = was else { return Ok(()) };
             let ExtentRow { chunk, .. } = rows::decode(key, &was)?;
             if wanted.contains(&chunk)
@@ -92,13 +97,13 @@ fn newest_use(
     key: &[u8],
     extent: &[u8],
 ) -> Result<Option<Vec<u8>>, Fault> {
-    let (own, saved_for) = PastRow::parts(key)?;
-    let inode = rows::owner(Table::Past, own)?;
+    let (own, saved_for) = PreImageRow::parts(key)?;
+    let inode = rows::owner(Table::PreImages, own)?;
     for (snapshot, row) in snapshots.iter().rev().filter(|(snapshot, _)| *snapshot <= saved_for) {
-        let past = Past::at(view, *snapshot)?;
-        if past.get(Table::Extents, own)?.as_deref() == Some(extent)
-            && rows::inode(&past, inode)?.is_some()
-            && let Some([root, below]) = split_at_root(view, &past, inode)?
+        let snapshot_view = SnapshotView::at(view, *snapshot)?;
+        if snapshot_view.get(Table::Extents, own)?.as_deref() == Some(extent)
+            && rows::inode(&snapshot_view, inode)?.is_some()
+            && let Some([root, below]) = split_at_root(view, &snapshot_view, inode)?
         {
             let parts = [&root[..], SnapshotId::DIRECTORY.as_bytes(), row.name.as_bytes(), &below[..]];
             let parts = parts.into_iter().filter(|part| !part.is_empty());
@@ -110,18 +115,22 @@ fn newest_use(
 
 /// The relative paths to the snapshot's root, and from there to the file. The second is empty in a snapshot that is older
 /// than the link index.
-fn split_at_root(view: &dyn View, past: &Past<'_>, inode: InodeId) -> Result<Option<[Vec<u8>; 2]>, Fault> {
-    if !coverage::is_partial(view, past.snapshot())? {
-        let is_indexed = links::complete_from(view)?.is_some_and(|first| first <= past.snapshot());
-        let path = if is_indexed { risk::paths(past, &[inode])?.pop().flatten() } else { None };
+fn split_at_root(
+    view: &dyn View,
+    snapshot_view: &SnapshotView<'_>,
+    inode: InodeId,
+) -> Result<Option<[Vec<u8>; 2]>, Fault> {
+    if !coverage::is_partial(view, snapshot_view.snapshot())? {
+        let is_indexed = links::complete_from(view)?.is_some_and(|first| first <= snapshot_view.snapshot());
+        let path = if is_indexed { risk::paths(snapshot_view, &[inode])?.pop().flatten() } else { None };
         return Ok(Some([Vec::new(), path.into_iter().flatten().skip(1).collect()]));
     }
-    for link in links::names(past, inode, usize::MAX)? {
-        let path: Vec<_> = links::path(past, link.0)?.into_iter().flatten().chain([link]).collect();
+    for link in links::names(snapshot_view, inode, usize::MAX)? {
+        let path: Vec<_> = links::path(snapshot_view, link.0)?.into_iter().flatten().chain([link]).collect();
         for (depth, (directory, _)) in path.iter().enumerate() {
-            if past.is_root(*directory)? {
+            if snapshot_view.is_root(*directory)? {
                 let viewer = Viewer { root: InodeId::ROOT, caller: &Caller::ROOT };
-                let root = viewer.path_of_root(view, *directory, past.snapshot())?.unwrap_or_default();
+                let root = viewer.path_of_root(view, *directory, snapshot_view.snapshot())?.unwrap_or_default();
                 return Ok(Some([joined(&root), joined(path[depth..].iter().map(|(_, name)| name))]));
             }
         }

@@ -7,8 +7,8 @@ use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId};
 
 use super::{PAGE, PAGE_BYTES};
 use crate::machine::history::places::{self, Viewer};
-use crate::machine::past::{self, Past, index};
 use crate::machine::permission::{EXECUTE, READ};
+use crate::machine::pre_images::{self, SnapshotView, index};
 use crate::machine::tx::{Failure, refuse};
 use crate::machine::{links, reserved};
 use crate::state::rows::{self, InodeRow};
@@ -24,14 +24,18 @@ pub(super) fn page(
     from: Option<index::Position>,
 ) -> Result<HistoryReply, Failure> {
     tops.into_iter().try_for_each(|top| places::require_reached_then(view, caller, top))?;
-    let pasts = [past::seen(view, tops[0])?, past::seen(view, tops[1])?].map(|seen| seen.map(|(past, _)| past));
-    let [a, b] = pasts.each_ref().map(|past| past.as_ref().map_or(SnapshotId(u64::MAX), Past::snapshot));
+    let snapshot_views = [pre_images::seen(view, tops[0])?, pre_images::seen(view, tops[1])?]
+        .map(|seen| seen.map(|(snapshot_view, _)| snapshot_view));
+    let [a, b] = snapshot_views
+        .each_ref()
+        .map(|snapshot_view| snapshot_view.as_ref().map_or(SnapshotId(u64::MAX), SnapshotView::snapshot));
     let (first, end, top) = (a.min(b), a.max(b), present(tops[0]));
     if top != present(tops[1]) || links::complete_from(view)?.is_none_or(|exact| first < exact) {
         return Err(not_indexed());
     }
     let viewer = Viewer { root: top, caller };
-    let mut sides = [Side::open(view, pasts[0].as_ref(), viewer)?, Side::open(view, pasts[1].as_ref(), viewer)?];
+    let mut sides =
+        [Side::open(view, snapshot_views[0].as_ref(), viewer)?, Side::open(view, snapshot_views[1].as_ref(), viewer)?];
     let from = from.unwrap_or_default().max((first, Vec::new()));
     let (keys, mut next) = index::rows_of(view, Table::Inodes, from, end, PAGE)?;
     let mut bytes = 0;
@@ -40,9 +44,9 @@ pub(super) fn page(
             next = Some((group, key));
             break;
         }
-        let (own, _) = rows::PastRow::parts(&key)?;
+        let (own, _) = rows::PreImageRow::parts(&key)?;
         let is_repeated =
-            group > first && past::noted(view, Table::Inodes, own, (first, SnapshotId(group.0 - 1)))?.is_some();
+            group > first && pre_images::noted(view, Table::Inodes, own, (first, SnapshotId(group.0 - 1)))?.is_some();
         if is_repeated {
             continue;
         }
@@ -77,8 +81,13 @@ struct Side<'a> {
 }
 
 impl<'a> Side<'a> {
-    fn open(view: &'a dyn View, past: Option<&'a Past<'a>>, viewer: Viewer<'a>) -> Result<Side<'a>, Failure> {
-        let (view, snapshot) = past.map_or((view, SnapshotId(0)), |past| (past as &dyn View, past.snapshot()));
+    fn open(
+        view: &'a dyn View,
+        snapshot_view: Option<&'a SnapshotView<'a>>,
+        viewer: Viewer<'a>,
+    ) -> Result<Side<'a>, Failure> {
+        let (view, snapshot) = snapshot_view
+            .map_or((view, SnapshotId(0)), |snapshot_view| (snapshot_view as &dyn View, snapshot_view.snapshot()));
         let mut side = Side { view, snapshot, viewer, paths: BTreeMap::new(), entries: Vec::new() };
         side.path(viewer.root)?.ok_or_else(not_indexed)?;
         Ok(side)

@@ -10,7 +10,7 @@ use crate::state::rows;
 use crate::state::rows::retained::{self, TotalRow, TrashMarginRow, TrashedRow};
 use crate::state::view::{Fault, View};
 
-/// The entries for one `Body::EmptyTrash`.
+/// The entries for one `Command::EmptyTrash`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BeyondQuota {
     pub domain: InodeId,

@@ -3,14 +3,14 @@ use dfs_proto::msg::admin::Trash;
 use dfs_proto::msg::meta::Op;
 
 use super::*;
-use crate::machine::command::{Body, Command};
+use crate::machine::command::{Command, StampedCommand};
 use crate::testing::{Rig, name};
 
 const ROOT: InodeId = InodeId::ROOT;
 
 fn rig(keep_s: u64) -> Rig {
     let mut rig = Rig::new();
-    rig.apply(Body::SetTrash(Trash { keep_s, min_age_s: 0 })).unwrap();
+    rig.apply(Command::SetTrash(Trash { keep_s, min_age_s: 0 })).unwrap();
     rig
 }
 
@@ -60,9 +60,9 @@ fn a_clock_that_was_ahead_is_in_nobodys_way() {
     for text in ["later", "a"] {
         rig.create(ROOT, text);
     }
-    let body = rig.client(Op::Unlink { parent: ROOT, name: name("later"), hold: None }, Vec::new());
-    let command = Command { now: Timestamp { secs: 1 << 40, nanos: 0 }, body };
-    let applied = crate::machine::apply(&rig.state, &[command]).unwrap();
+    let command = rig.client(Op::Unlink { parent: ROOT, name: name("later"), hold: None }, Vec::new());
+    let stamped = StampedCommand { now: Timestamp { secs: 1 << 40, nanos: 0 }, command };
+    let applied = crate::machine::apply(&rig.state, &[stamped]).unwrap();
     rig.state.write(applied.changes);
     rig.unlink(ROOT, "a", None).unwrap();
     assert_eq!(due_in(&rig, 1000, &mut Reached::default()), ["a"]);

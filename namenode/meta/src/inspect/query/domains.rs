@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dfs_proto::limits::PATH_MAX;
-use dfs_proto::msg::policy::{GOVERNED_PAGE_MAX, Governance, Governed, GovernedPage};
+use dfs_proto::msg::policy::{EffectivePolicy, QUOTA_DOMAIN_PAGE_MAX, QuotaDomain, QuotaDomainPage};
 use dfs_proto::{InodeId, Name};
 
 use crate::inspect::audit;
@@ -13,31 +13,31 @@ use crate::machine::tx::Failure;
 use crate::state::rows::{self, MemberRow};
 use crate::state::view::{Fault, View};
 
-pub(crate) fn governance(view: &dyn View, inode: InodeId) -> Result<Governance, Failure> {
+pub(crate) fn effective_policy(view: &dyn View, inode: InodeId) -> Result<EffectivePolicy, Failure> {
     let MemberRow { domain, policy, .. } = existing_member(view, inode)?;
-    Ok(Governance { directories: describe_chain(view, domain, GOVERNED_PAGE_MAX)?, policy })
+    Ok(EffectivePolicy { directories: describe_chain(view, domain, QUOTA_DOMAIN_PAGE_MAX)?, policy })
 }
 
 /// One page of the directories that have a quota or a policy, by inode number.
-pub fn list(view: &dyn View, from: InodeId) -> Result<GovernedPage, Fault> {
+pub fn list(view: &dyn View, from: InodeId) -> Result<QuotaDomainPage, Fault> {
     let (mut found, detached) = (Vec::new(), rows::removals(view)?);
     rows::domains_from(view, from, &mut |directory, row| {
         let is_removed = !detached.is_empty() && removal::lies_in(view, directory, &detached)?;
         if !is_removed && rows::owners::is_active(view, directory, &row)? {
             found.push(describe(view, directory, row)?);
         }
-        Ok(found.len() <= GOVERNED_PAGE_MAX)
+        Ok(found.len() <= QUOTA_DOMAIN_PAGE_MAX)
     })?;
-    let next = found.get(GOVERNED_PAGE_MAX).map(|governed| governed.directory);
-    found.truncate(GOVERNED_PAGE_MAX);
-    Ok(GovernedPage { directories: with_paths(view, found)?, next })
+    let next = found.get(QUOTA_DOMAIN_PAGE_MAX).map(|quota_domain| quota_domain.directory);
+    found.truncate(QUOTA_DOMAIN_PAGE_MAX);
+    Ok(QuotaDomainPage { directories: with_paths(view, found)?, next })
 }
 
-pub fn with_paths(view: &dyn View, found: Vec<Governed>) -> Result<Vec<(Vec<u8>, Governed)>, Fault> {
-    let inodes: BTreeSet<InodeId> = found.iter().map(|governed| governed.directory).collect();
+pub fn with_paths(view: &dyn View, found: Vec<QuotaDomain>) -> Result<Vec<(Vec<u8>, QuotaDomain)>, Fault> {
+    let inodes: BTreeSet<InodeId> = found.iter().map(|quota_domain| quota_domain.directory).collect();
     let links = audit::links_above(view, inodes)?;
     let names: BTreeMap<_, _> = links.into_iter().filter_map(|(inode, name)| Some((inode, name?))).collect();
-    Ok(found.into_iter().map(|governed| (path(&names, governed.directory), governed)).collect())
+    Ok(found.into_iter().map(|quota_domain| (path(&names, quota_domain.directory), quota_domain)).collect())
 }
 
 /// A path whose start is unknown or too long begins with an inode number.

@@ -12,7 +12,7 @@ use dfs_proto::{InodeId, XattrName};
 
 use self::walk::Directories;
 use super::{Asker, paths};
-use crate::machine::private::{self, Touched};
+use crate::machine::delegated::{self, Touched};
 use crate::machine::tx::Failure;
 use crate::state::view::{Fault, View};
 
@@ -27,7 +27,7 @@ pub(super) fn list(
     let mut rows = Rows { view, asker, xattr, visited: Touched::default() };
     let polled = pin!(walk::page(&mut rows, &start, listing)).poll(&mut Context::from_waker(Waker::noop()));
     let Poll::Ready(page) = polled else { return Err(Fault("a walk over rows had to wait".into()).into()) };
-    let delegated = private::in_the_way(view, asker.session, &rows.visited)?;
+    let delegated = delegated::in_the_way(view, asker.session, &rows.visited)?;
     match page {
         // The page or the refusal may rest on rows that a delegation has outdated.
         Ok(_) | Err(Failure::Refused(_)) if !delegated.is_empty() => {

@@ -9,7 +9,7 @@ use dfs_proto::{ChunkId, ErrorKind, FileKind, InodeId, NodeId};
 use super::Asker;
 use crate::machine::permission::{self, READ};
 use crate::machine::tx::{Failure, refuse};
-use crate::machine::{past, tree};
+use crate::machine::{pre_images, tree};
 use crate::state::rows;
 use crate::state::view::{Fault, View};
 
@@ -23,7 +23,7 @@ pub(super) fn answer(
     len: u64,
 ) -> Result<Answer, Failure> {
     let (end, mut extents) = (offset.saturating_add(len), Vec::new());
-    past::within(view, inode, |view, inode| {
+    pre_images::within(view, inode, |view, inode| {
         let row = tree::live_inode(view, inode)?;
         if row.kind() != FileKind::File {
             return Err(refuse(ErrorKind::InvalidArgument, "not a regular file"));

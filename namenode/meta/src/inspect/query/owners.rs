@@ -90,8 +90,8 @@ fn select(
 
 /// The path of a directory that counts by owner.
 pub fn path_of(view: &dyn View, directory: InodeId) -> Result<String, Fault> {
-    let governed = describe(view, directory, rows::domain(view, directory)?.unwrap_or_default())?;
-    Ok(with_paths(view, vec![governed])?.iter().map(|(path, _)| String::from_utf8_lossy(path)).collect())
+    let quota_domain = describe(view, directory, rows::domain(view, directory)?.unwrap_or_default())?;
+    Ok(with_paths(view, vec![quota_domain])?.iter().map(|(path, _)| String::from_utf8_lossy(path)).collect())
 }
 
 /// The `count` owners with the most data, each with the path of its directory.

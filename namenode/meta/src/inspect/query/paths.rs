@@ -9,7 +9,7 @@ use dfs_proto::{ErrorKind, InodeId, Name, XattrName, XattrValue};
 use super::{Asker, dispatch, xattrs};
 use crate::machine::permission::{self, EXECUTE, READ};
 use crate::machine::tx::{Failure, refuse};
-use crate::machine::{junctions, past, tree};
+use crate::machine::{junctions, pre_images, tree};
 use crate::state::rows::{self, InodeRow};
 use crate::state::view::{Fault, View};
 
@@ -57,7 +57,7 @@ pub(super) fn list(
 ) -> Result<NamePage, Failure> {
     junctions::require_no_stub(view, inode)?;
     let limit = limit.clamp(1, READDIR_PAGE_MAX) as usize;
-    let listed = past::within(view, inode, |view, inode| {
+    let listed = pre_images::within(view, inode, |view, inode| {
         permission::require(view, inode, &tree::directory(view, inode)?, asker.caller, READ | EXECUTE)?;
         Ok(rows::list_names(view, inode, after, prefix, limit + 1)?)
     })?;
@@ -76,7 +76,7 @@ pub(super) fn list(
 
 /// The row of an inode of the present tree or of a snapshot.
 pub(super) fn row(view: &dyn View, inode: InodeId) -> Result<InodeRow, Failure> {
-    past::within(view, inode, tree::live_inode)
+    pre_images::within(view, inode, tree::live_inode)
 }
 
 /// The number under which clients see an entry of `directory`.
@@ -91,7 +91,7 @@ pub(super) fn readable_xattr(
     name: Option<&XattrName>,
 ) -> Result<Option<XattrValue>, Fault> {
     let Some(name) = name else { return Ok(None) };
-    match past::within(view, inode, |view, inode| xattrs::get(view, asker, inode, name)) {
+    match pre_images::within(view, inode, |view, inode| xattrs::get(view, asker, inode, name)) {
         Ok(Answer::Xattr(value)) => Ok(Some(value)),
         Ok(_) | Err(Failure::Refused(_)) => Ok(None),
         Err(Failure::Fault(fault)) => Err(fault),

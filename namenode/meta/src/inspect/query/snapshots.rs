@@ -11,8 +11,8 @@ use dfs_proto::msg::meta::{Answer, DirPage, OpenedFile, Query};
 use dfs_proto::{Attr, ErrorKind, Grant, InodeId, Name, NodeId, SnapshotId};
 
 use super::{Asker, access, locate, look_up, open, read_dir, read_link, recorded_hashes, test_lock, xattrs};
-use crate::machine::past::Past;
 use crate::machine::permission::WRITE;
+use crate::machine::pre_images::SnapshotView;
 use crate::machine::tree;
 use crate::machine::tx::{Failure, refuse};
 use crate::state::rows;
@@ -40,26 +40,29 @@ pub(super) fn answer(
     if let Some(directory) = listed_directory(inode) {
         return listing::answer(view, asker, directory, query);
     }
-    let past = Past::open(view, snapshot)?;
-    past.require_covered(own)?;
+    let snapshot_view = SnapshotView::open(view, snapshot)?;
+    snapshot_view.require_covered(own)?;
     let seen = Seen { view, snapshot };
     match query {
-        Query::Lookup { name, .. } => seen.attr_in(look_up(&past, asker, own, name)?),
-        Query::GetAttr { .. } => Ok(Answer::Attr(seen.attr(tree::live_inode(&past, own)?.attr(own)))),
-        Query::ReadLink { .. } => read_link(&past, own),
+        Query::Lookup { name, .. } => seen.attr_in(look_up(&snapshot_view, asker, own, name)?),
+        Query::GetAttr { .. } => Ok(Answer::Attr(seen.attr(tree::live_inode(&snapshot_view, own)?.attr(own)))),
+        Query::ReadLink { .. } => read_link(&snapshot_view, own),
         Query::ReadDir { after, limit, attrs, .. } => {
-            seen.page(own, read_dir(&past, asker, own, *after, *limit, *attrs)?)
+            seen.page(own, read_dir(&snapshot_view, asker, own, *after, *limit, *attrs)?)
         }
         Query::Open { write: true, .. } => Err(unchanging()),
         Query::Open { read, .. } => {
-            Ok(Answer::Opened(seen.opened(asker, open(&past, asker, nodes, own, *read, false)?)?))
+            Ok(Answer::Opened(seen.opened(asker, open(&snapshot_view, asker, nodes, own, *read, false)?)?))
         }
         Query::OpenAhead { others, .. } => {
-            let opened = seen.opened(asker, open(&past, asker, nodes, own, true, false)?)?;
+            let opened = seen.opened(asker, open(&snapshot_view, asker, nodes, own, true, false)?)?;
             let beside = others.iter().filter_map(|other| other.snapshot().filter(|(of, _)| *of == snapshot));
             let mut ahead = Vec::with_capacity(others.len());
             for (_, other) in beside {
-                match past.require_covered(other).and_then(|()| open(&past, asker, nodes, other, true, false)) {
+                match snapshot_view
+                    .require_covered(other)
+                    .and_then(|()| open(&snapshot_view, asker, nodes, other, true, false))
+                {
                     Err(Failure::Refused(_)) => {}
                     Err(fault) => return Err(fault),
                     Ok(other) if other.front.is_some() => ahead.push(seen.opened(asker, other)?),
@@ -70,24 +73,24 @@ pub(super) fn answer(
         }
         Query::Locate { grant, offset, len, .. } => {
             locate::require_grant(view, asker, inode, grant)?;
-            locate::locate_granted(&past, asker, nodes, own, *offset, *len)
+            locate::locate_granted(&snapshot_view, asker, nodes, own, *offset, *len)
         }
         Query::LocateChunks { grant, chunks, .. } => {
             locate::require_grant(view, asker, inode, grant)?;
             let mut left: BTreeSet<_> = chunks.iter().copied().take(LOCATE_EXTENTS_MAX as usize).collect();
             let mut found = Vec::new();
-            rows::extents_past(&past, tree::live_inode(&past, own)?.span(own), 0, &mut |extent| {
+            rows::extents_past(&snapshot_view, tree::live_inode(&snapshot_view, own)?.span(own), 0, &mut |extent| {
                 found.extend(left.take(&extent.chunk));
                 !left.is_empty()
             })?;
             locate::chunks(view, asker, nodes, &found)
         }
         Query::Access { mask, .. } if mask & WRITE != 0 => Err(unchanging()),
-        Query::Access { mask, .. } => seen.attr_in(access(&past, asker, own, *mask)?),
+        Query::Access { mask, .. } => seen.attr_in(access(&snapshot_view, asker, own, *mask)?),
         Query::TestLock { claim, .. } => test_lock(view, asker, inode, claim),
-        Query::GetXattr { name, .. } => xattrs::get(&past, asker, own, name),
-        Query::ListXattrs { .. } => xattrs::list(&past, asker, own),
-        Query::Hashes { .. } => recorded_hashes(&past, asker, own),
+        Query::GetXattr { name, .. } => xattrs::get(&snapshot_view, asker, own, name),
+        Query::ListXattrs { .. } => xattrs::list(&snapshot_view, asker, own),
+        Query::Hashes { .. } => recorded_hashes(&snapshot_view, asker, own),
         Query::StatFs | Query::Removing { .. } => {
             Err(refuse(ErrorKind::InvalidArgument, "the query does not refer to an inode"))
         }
@@ -97,7 +100,7 @@ pub(super) fn answer(
         | Query::Summarize { .. }
         | Query::Lease { .. }
         | Query::Allowance { .. }
-        | Query::Governance { .. }
+        | Query::EffectivePolicy { .. }
         | Query::Locations { .. } => {
             Err(Fault("a query that handles snapshots itself was dispatched twice".into()).into())
         }
@@ -136,7 +139,7 @@ impl Seen<'_> {
         }
         let parent = match directory {
             InodeId::ROOT => rows::snapshots_row(self.view)?.map_or(InodeId::ROOT, |row| row.directory),
-            _ if !Past::open(self.view, self.snapshot)?.covers(parent)? => listing_of(directory),
+            _ if !SnapshotView::open(self.view, self.snapshot)?.covers(parent)? => listing_of(directory),
             _ => parent.in_snapshot(self.snapshot),
         };
         Ok(Answer::Page(DirPage { parent, entries, end }))

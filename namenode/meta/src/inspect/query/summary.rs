@@ -7,10 +7,10 @@ use dfs_proto::{ErrorKind, InodeId};
 
 use super::Asker;
 use super::paths::{row, seen_from};
+use crate::machine::delegated::{self, Touched};
 use crate::machine::permission::{self, EXECUTE, READ};
-use crate::machine::private::{self, Touched};
 use crate::machine::tx::{Failure, refuse};
-use crate::machine::{current_versions, junctions, past, tree};
+use crate::machine::{current_versions, junctions, pre_images, tree};
 use crate::state::rows::{self, Content, InodeRow};
 use crate::state::view::View;
 
@@ -48,7 +48,8 @@ pub(super) fn part(
     }
     // The client continues in their targets.
     part.rest.append(&mut stubs);
-    part.delegated = private::in_the_way(view, asker.session, &visited)?.into_iter().map(|(inode, _)| inode).collect();
+    part.delegated =
+        delegated::in_the_way(view, asker.session, &visited)?.into_iter().map(|(inode, _)| inode).collect();
     match outcome {
         // The refusal may rest on rows that a delegation has outdated.
         Ok(()) | Err(Failure::Refused(_)) if !part.delegated.is_empty() => Ok(Answer::Summary(part)),
@@ -65,7 +66,7 @@ fn visit(
     part: &mut SummaryPart,
     visited: &mut Vec<InodeId>,
 ) -> Result<(), Failure> {
-    past::within(view, directory, |view, own| {
+    pre_images::within(view, directory, |view, own| {
         // A directory that was removed since the previous query is empty.
         let Some(parent) = rows::inode(view, own)? else { return Ok(()) };
         let limit = ENTRIES_MAX - visited.len();

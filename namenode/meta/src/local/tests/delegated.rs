@@ -20,7 +20,7 @@ fn existing() -> Pair {
 }
 
 fn existing_in(mut rig: Rig) -> Pair {
-    rig.apply(Body::SetSetting { setting: Setting::DirectoryDelegations, value: 1 }).unwrap();
+    rig.apply(Command::SetSetting { setting: Setting::DirectoryDelegations, value: 1 }).unwrap();
     let top = rig.mkdir(InodeId::ROOT, "top").inode;
     rig.open_session();
     let mut tree = LocalTree::new(rig.session, 3).unwrap();
@@ -38,12 +38,12 @@ fn rename(from_parent: InodeId, from: &str, to_parent: InodeId, to: &str) -> Op 
     Op::Rename { from_parent, from_name, to_parent, to_name, mode: RenameMode::Replace, hold: None }
 }
 
-fn first_snapshot() -> Body {
-    Body::TakeSnapshot { name: name("first"), mark: 1, late: 0, anyway: false }
+fn first_snapshot() -> Command {
+    Command::TakeSnapshot { name: name("first"), mark: 1, late: 0, anyway: false }
 }
 
-fn set_quota(directory: InodeId) -> Body {
-    Body::Domain(DomainCommand::SetQuota { directory, quota: Quota { bytes: None, files: Some(100) } })
+fn set_quota(directory: InodeId) -> Command {
+    Command::Domain(DomainCommand::SetQuota { directory, quota: Quota { bytes: None, files: Some(100) } })
 }
 
 impl Pair {
@@ -60,7 +60,7 @@ impl Pair {
             other => panic!("{other:?}"),
         };
         self.tree.install_with_xattrs(&granted.directories, &xattrs, held, &|_| false).unwrap();
-        self.tree.note_domains(&domains);
+        self.tree.record_domains(&domains);
         Ok(granted.directories)
     }
 
@@ -97,7 +97,7 @@ fn a_partial_copy_that_loads_and_evicts_entries_decides_as_the_cluster_does() {
     let (mut done, mut evicted) = (0, 0);
     for seed in 1..=6 {
         let (mut pair, mut dice) = (existing(), Dice(seed));
-        pair.rig.apply(Body::SetTrash(Trash { keep_s: 100 * (seed % 2), min_age_s: 0 })).unwrap();
+        pair.rig.apply(Command::SetTrash(Trash { keep_s: 100 * (seed % 2), min_age_s: 0 })).unwrap();
         if seed > 4 {
             pair.rig.set_xattr(pair.top, DEFAULT, &acl("u::rwx,u:5:rwx,g::r,m::rwx,o::")).unwrap();
         }
@@ -114,21 +114,21 @@ fn a_partial_copy_that_loads_and_evicts_entries_decides_as_the_cluster_does() {
                 0 | 1 => make(parent, text, NewNode::File),
                 2 => Op::Unlink { parent, name: name(text), hold: None },
                 3 => Op::Rmdir { parent, name: name(text) },
-                4 => make_private(parent, text),
+                4 => make_delegated_directory(parent, text),
                 _ => rename(parent, text, other, to),
             };
             for (directory, name) in Touched::by_op(&op).names {
                 let missing = pair.tree.missing(directory, name).unwrap();
                 let is_there = rows::dentry(&pair.rig.state, directory, name).unwrap().is_some();
                 if missing == Some(Missing::Name) && !is_there && pair.tree.is_directory(directory) {
-                    pair.tree.note_absent(directory, name, 0).unwrap();
+                    pair.tree.record_absent(directory, name, 0).unwrap();
                 } else if missing.is_some() {
                     // Refused if the directory was removed.
                     let _ = pair.acquire(DelegationRequest { name: Some(name.clone()), ..request(directory, "-") });
                 }
             }
             if pair.tree.route_op(&op).unwrap() == Routed::Here && pair.here(&Caller::ROOT, op.clone()).is_ok() {
-                pair.tree.note_removed(&op, 1).unwrap();
+                pair.tree.record_removed(&op, 1).unwrap();
                 done += 1;
             }
             if round % 20 == 19 {
@@ -157,7 +157,7 @@ fn a_large_directory_is_loaded_by_pages_and_is_complete_with_the_last() {
     // The leader still lists this name, and its page must not bring it back.
     let unlink = Op::Unlink { parent: top, name: name("1500"), hold: None };
     pair.here(&Caller::ROOT, unlink.clone()).unwrap();
-    pair.tree.note_removed(&unlink, 1).unwrap();
+    pair.tree.record_removed(&unlink, 1).unwrap();
     for text in ["1501", "7", "2400"] {
         pair.acquire(request(top, text)).unwrap();
     }
@@ -176,10 +176,10 @@ fn delegated_files_are_closed_to_other_sessions_until_they_are_returned_or_the_s
     pair.rig.op(Op::Return { inodes: vec![first] }).unwrap();
     pair.rig.open_session();
     pair.rig.chmod(first, 0o600).unwrap();
-    assert_eq!(kind_of(pair.rig.chmod(second, 0o600)), Some(ErrorKind::Private));
-    assert_eq!(kind_of(pair.rig.unlink(top, "a", None)), Some(ErrorKind::Private));
+    assert_eq!(kind_of(pair.rig.chmod(second, 0o600)), Some(ErrorKind::Delegated));
+    assert_eq!(kind_of(pair.rig.unlink(top, "a", None)), Some(ErrorKind::Delegated));
     assert_eq!(kind_of(pair.rig.op(Op::Delegate(Box::new(request(top, "a"))))), Some(ErrorKind::NotPermitted));
-    pair.rig.apply(Body::ExpireSessions { sessions: vec![holder] }).unwrap();
+    pair.rig.apply(Command::ExpireSessions { sessions: vec![holder] }).unwrap();
     assert_eq!(rows::delegations(&pair.rig.state, 9).unwrap(), []);
     pair.rig.unlink(top, "b", None).unwrap();
 }
@@ -231,7 +231,7 @@ fn a_directory_is_not_delegated_with_large_extended_attributes_or_with_any_durin
 #[test]
 fn the_trash_and_the_snapshots_are_never_delegated_and_nothing_is_while_the_setting_is_off() {
     let mut pair = existing();
-    pair.rig.apply(Body::SetTrash(Trash { keep_s: 100, min_age_s: 0 })).unwrap();
+    pair.rig.apply(Command::SetTrash(Trash { keep_s: 100, min_age_s: 0 })).unwrap();
     let removed = pair.rig.mkdir(pair.top, "removed").inode;
     pair.rig.rmdir(pair.top, "removed").unwrap();
     let trash = pair.rig.lookup(InodeId::ROOT, ".trash").unwrap().inode;
@@ -241,7 +241,7 @@ fn the_trash_and_the_snapshots_are_never_delegated_and_nothing_is_while_the_sett
     for directory in [snapshots, trash, bin, removed] {
         assert_eq!(kind_of(pair.acquire(request(directory, "a"))), Some(ErrorKind::NotPermitted));
     }
-    pair.rig.apply(Body::SetSetting { setting: Setting::DirectoryDelegations, value: 0 }).unwrap();
+    pair.rig.apply(Command::SetSetting { setting: Setting::DirectoryDelegations, value: 0 }).unwrap();
     assert_eq!(kind_of(pair.rig.op(Op::Delegate(Box::new(request(pair.top, "a"))))), Some(ErrorKind::NotSupported));
 }
 
@@ -269,7 +269,7 @@ fn the_end_of_a_journal_leaves_the_file_delegated_with_its_directory() {
     pair.acquire(request(top, "log")).unwrap();
     let grant = pair.rig.grant(inode);
     pair.rig.op(Op::BeginJournal { inode, grant, chunk: dfs_proto::ChunkId::NONE }).unwrap();
-    pair.rig.op(Op::Share { inodes: vec![inode] }).unwrap();
+    pair.rig.op(Op::Undelegate { inodes: vec![inode] }).unwrap();
     assert_eq!(rows::journal(&pair.rig.state, inode).unwrap(), None);
     assert_eq!(rows::delegation(&pair.rig.state, inode).unwrap(), Some(session));
 }
@@ -281,12 +281,12 @@ fn the_namenodes_add_their_own_names_to_the_root_only_after_it_is_returned() {
     pair.made(make(InodeId::ROOT, "new", NewNode::File));
     let lookup = Query::Lookup { parent: InodeId::ROOT, name: name(".snapshots") };
     assert_eq!(pair.tree.route_query(&lookup).unwrap(), Routed::Both);
-    let commands = [first_snapshot(), Body::SetTrash(Trash { keep_s: 100, min_age_s: 0 }), set_quota(InodeId::ROOT)];
+    let commands = [first_snapshot(), Command::SetTrash(Trash { keep_s: 100, min_age_s: 0 }), set_quota(InodeId::ROOT)];
     for command in commands.clone() {
-        assert_eq!(kind_of(pair.rig.apply(command)), Some(ErrorKind::Private));
+        assert_eq!(kind_of(pair.rig.apply(command)), Some(ErrorKind::Delegated));
     }
     pair.send();
-    pair.rig.op(Op::Share { inodes: vec![InodeId::ROOT] }).unwrap();
+    pair.rig.op(Op::Undelegate { inodes: vec![InodeId::ROOT] }).unwrap();
     for command in commands {
         pair.rig.apply(command).unwrap();
     }
@@ -311,7 +311,7 @@ fn an_allowance_ends_at_a_directory_that_has_a_quota_or_is_not_in_the_copy() {
         pair.here(&Caller::ROOT, Op::Rmdir { parent, name: name(text) }).unwrap();
     }
     pair.send();
-    assert_eq!(rows::governed(&pair.rig.state).unwrap().unwrap().domains, 0);
+    assert_eq!(rows::quota_domains(&pair.rig.state).unwrap().unwrap().domains, 0);
 }
 
 #[test]

@@ -25,14 +25,14 @@ pub fn disable_keys(view: &dyn View, wanted: &Restore<'_>, enabled: &ConfirmedKe
     Ok(changes)
 }
 
-/// `Body::ConfirmKeys`. Group 0 adds the keys to its list, and the other groups copy that list.
+/// `Command::ConfirmKeys`. Group 0 adds the keys to its list, and the other groups copy that list.
 pub(crate) fn apply(tx: &mut Tx<'_>, keys: &ConfirmedKeys) -> Result<(), Failure> {
     let is_copy = !groups::group_of(&tx.totals).is_first();
     let all = if is_copy { keys.clone() } else { confirmed_keys(tx.view())?.with(keys) };
     store(tx, &all)
 }
 
-/// `Body::NarrowKeys`.
+/// `Command::NarrowKeys`.
 pub(crate) fn narrow(tx: &mut Tx<'_>, copy: &ConfirmedKeys) -> Result<(), Failure> {
     let all = confirmed_keys(tx.view())?.narrowed_by(copy);
     store(tx, &all)

@@ -12,7 +12,7 @@ use crate::machine::ops::recover;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{chunks, stripes};
 use crate::state::rows::{
-    self, BackupsRow, ChunkRow, DatanodeRow, DutyRow, FullRun, FullRunsRow, LabelsRow, Pin, ReviewRow, StripeRow,
+    self, AdminStateRow, BackupsRow, ChunkRow, DatanodeRow, FullRun, FullRunsRow, LabelsRow, Pin, ReviewRow, StripeRow,
 };
 use crate::state::view::{Change, Fault, Table, View};
 
@@ -161,7 +161,7 @@ impl Stage {
             }
             Stage::Datanodes => {
                 for (node, _) in rows::datanodes(tx.view())? {
-                    tx.delete(DutyRow::key(node));
+                    tx.delete(AdminStateRow::key(node));
                     if !homes.datanodes.contains(&node) {
                         tx.delete(DatanodeRow::key(node));
                         tx.delete(LabelsRow::key(node));

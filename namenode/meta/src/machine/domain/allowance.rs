@@ -1,7 +1,7 @@
 //! The policy of an inode, and how much its quotas still allow.
 
 use dfs_proto::InodeId;
-use dfs_proto::msg::policy::{ALLOWANCE_BYTES_MAX, ALLOWANCE_FILES_MAX, Allowance, Governed, Policy, Usage};
+use dfs_proto::msg::policy::{ALLOWANCE_BYTES_MAX, ALLOWANCE_FILES_MAX, Allowance, Policy, QuotaDomain, Usage};
 
 use super::chain;
 use super::retained::snapshot_bytes;
@@ -20,14 +20,18 @@ pub fn policy_of(view: &dyn View, inode: InodeId) -> Result<Policy, Fault> {
 }
 
 /// The bytes of the usage include those of counted snapshots.
-pub(crate) fn describe(view: &dyn View, directory: InodeId, row: DomainRow) -> Result<Governed, Fault> {
+pub(crate) fn describe(view: &dyn View, directory: InodeId, row: DomainRow) -> Result<QuotaDomain, Fault> {
     let bytes = row.total.usage.bytes.saturating_add(snapshot_bytes(view, directory)?);
     let usage = Usage { bytes, ..row.total.usage };
-    Ok(Governed { directory, quota: row.quota, policy: row.policy, usage, counting: row.total.walks > 0 })
+    Ok(QuotaDomain { directory, quota: row.quota, policy: row.policy, usage, counting: row.total.walks > 0 })
 }
 
 /// Describes at most `limit` active domains, from `nearest` upwards.
-pub(crate) fn describe_chain(view: &dyn View, nearest: Option<InodeId>, limit: usize) -> Result<Vec<Governed>, Fault> {
+pub(crate) fn describe_chain(
+    view: &dyn View,
+    nearest: Option<InodeId>,
+    limit: usize,
+) -> Result<Vec<QuotaDomain>, Fault> {
     let mut found = Vec::new();
     chain(view, nearest, &mut |directory, row| {
         match rows::owners::is_active(view, directory, &row) {
@@ -51,12 +55,12 @@ pub(crate) fn existing_member(view: &dyn View, inode: InodeId) -> Result<MemberR
 pub(crate) fn allowance(view: &dyn View, inode: InodeId) -> Result<Allowance, Failure> {
     let MemberRow { domain, policy, .. } = existing_member(view, inode)?;
     let mut allowance = Allowance { directory: domain, replication: policy.replication, ..Allowance::default() };
-    for governed in describe_chain(view, domain, usize::MAX)? {
-        if let Some(free) = governed.free_bytes() {
+    for quota_domain in describe_chain(view, domain, usize::MAX)? {
+        if let Some(free) = quota_domain.free_bytes() {
             let inner = allowance.bytes.map_or(ALLOWANCE_BYTES_MAX, |(_, bytes)| bytes);
-            allowance.bytes = Some((governed.directory, free.min(inner)));
+            allowance.bytes = Some((quota_domain.directory, free.min(inner)));
         }
-        if let Some(free) = governed.free_files() {
+        if let Some(free) = quota_domain.free_files() {
             allowance.files = Some(free.min(allowance.files.unwrap_or(free)));
         }
     }

@@ -56,7 +56,7 @@ impl Check {
     /// and a journal has made its data durable already.
     pub fn with_tolerance(self, tx: &Tx<'_>, op: &Op, session: SessionId) -> Result<Check, Fault> {
         let (Op::Commit { files, .. } | Op::CommitHashed { files, .. }) = op else { return Ok(self) };
-        if !tx.governed || !rules::hold(tx.view(), TOLERANCE_RULES)? || is_mount(tx.view(), session)? {
+        if !tx.has_domains || !rules::hold(tx.view(), TOLERANCE_RULES)? || is_mount(tx.view(), session)? {
             return Ok(self);
         }
         for file in files {
@@ -163,7 +163,7 @@ pub(super) fn is_beyond_margin(quota: Quota, usage: Usage) -> bool {
 
 /// Refuses a link or a rename that would give one file names under different quotas.
 pub(crate) fn require_one_quota(tx: &Tx<'_>, op: &Op) -> Result<(), Failure> {
-    if !tx.governed {
+    if !tx.has_domains {
         return Ok(());
     }
     let view = tx.view();

@@ -14,7 +14,7 @@ use crate::machine::{lifecycle, links, parents, rules, stripes};
 use crate::state::rows::owners::{active_domain, charged_in, counts_owners};
 use crate::state::rows::retained::{CountedRootRow, TotalRow};
 use crate::state::rows::{
-    self, Charge, Content, DomainRow, GovernedRow, GrownRow, InodeRow, MemberRow, RECLAIM_QUEUE, UNDECIDED, WalkRow,
+    self, Charge, Content, DomainRow, GrownRow, InodeRow, MemberRow, QuotaDomainsRow, RECLAIM_QUEUE, UNDECIDED, WalkRow,
 };
 use crate::state::view::{Fault, View};
 
@@ -445,9 +445,9 @@ fn queue_walk(tx: &mut Tx<'_>, inode: InodeId, is_pending: bool) -> Result<(), F
         true => tx.put(WalkRow::key(inode), &WalkRow)?,
         false => tx.delete(WalkRow::key(inode)),
     }
-    let Some(row) = rows::governed(tx.view())? else { return Ok(()) };
+    let Some(row) = rows::quota_domains(tx.view())? else { return Ok(()) };
     let walks = row.walks.saturating_add_signed(if is_pending { 1 } else { -1 });
-    tx.put(GovernedRow::key(), &GovernedRow { walks, ..row })
+    tx.put(QuotaDomainsRow::key(), &QuotaDomainsRow { walks, ..row })
 }
 
 /// A domain's directory has been deleted. The row stays while removed files are its members.
@@ -455,8 +455,11 @@ fn deactivate(tx: &mut Tx<'_>, domain: InodeId) -> Result<(), Fault> {
     let Some(row) = active_domain(tx.view(), domain)? else { return Ok(()) };
     settings::save(tx, domain)?;
     owner_limits::remove_all(tx, domain)?;
-    if let Some(governed) = rows::governed(tx.view())? {
-        tx.put(GovernedRow::key(), &GovernedRow { domains: governed.domains.saturating_sub(1), ..governed })?;
+    if let Some(domains_row) = rows::quota_domains(tx.view())? {
+        tx.put(
+            QuotaDomainsRow::key(),
+            &QuotaDomainsRow { domains: domains_row.domains.saturating_sub(1), ..domains_row },
+        )?;
     }
     tx.put(DomainRow::key(domain), &DomainRow { parent: row.parent, total: row.total, ..DomainRow::default() })
 }

@@ -34,7 +34,7 @@ pub(super) fn remove_all(tx: &mut Tx<'_>, directory: InodeId) -> Result<(), Faul
 }
 
 /// The trash has got an entry of an owner who had this usage. All files of an owner who is over the limit must fit there.
-pub(super) fn note_removal(
+pub(super) fn record_removal(
     tx: &mut Tx<'_>,
     (directory, owner): (InodeId, Owner),
     quota: Quota,

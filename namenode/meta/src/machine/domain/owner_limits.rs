@@ -17,7 +17,7 @@ const LIMITS_MAX: u32 = if cfg!(test) { 4 } else { 10_000 };
 const DIRECTORIES_MAX: usize = 1024;
 
 pub(crate) fn apply(tx: &mut Tx<'_>, directory: InodeId, change: OwnerChange) -> Result<(), Failure> {
-    super::require_governable(tx.view(), directory)?;
+    super::require_can_be_domain(tx.view(), directory)?;
     if !owners::counts_owners(tx.view(), directory)? {
         if matches!(change, OwnerChange::Clear(_) | OwnerChange::StopCounting) {
             return Ok(());

@@ -137,7 +137,7 @@ impl Charges {
             let mut row = tx.get(&key)?.unwrap_or_default();
             let (before, quota) = (row.usage(), quota_of(tx.view(), directory, owner)?);
             if has_trashed {
-                owner_history::note_removal(tx, (directory, owner), quota, before)?;
+                owner_history::record_removal(tx, (directory, owner), quota, before)?;
             }
             (row.bytes, row.files) = (row.bytes.wrapping_add(change.bytes), row.files.wrapping_add(change.files));
             limits::judge(tx, check, quota, (before, row.usage()), &mut row.overdraft)

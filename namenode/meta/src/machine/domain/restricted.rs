@@ -18,7 +18,7 @@ const JOURNALS_MAX: usize = if cfg!(test) { 2 } else { 32 };
 /// later, when it replays the journal of an ended session. Without a journal, the client commits at each sync.
 pub(crate) fn admit_journal(tx: &Tx<'_>, op: &Op, session: SessionId) -> Result<(), Failure> {
     let Op::BeginJournal { inode, chunk, .. } = op else { return Ok(()) };
-    if !tx.governed || *chunk == ChunkId::NONE {
+    if !tx.has_domains || *chunk == ChunkId::NONE {
         return Ok(());
     }
     let Some((_, free)) = owners::allowance(tx.view(), *inode, None)?.all.bytes else { return Ok(()) };
@@ -42,7 +42,7 @@ fn journals_of_key(view: &dyn View, session: SessionId) -> Result<usize, Fault> 
 /// known only later, so these cannot enter a quota whose margin is used up.
 pub(crate) fn admit_move(tx: &Tx<'_>, op: &Op) -> Result<bool, Failure> {
     let view = tx.view();
-    if !tx.governed || !matches!(op, Op::Rename { .. } | Op::Link { .. }) || !rules::hold(view, 6)? {
+    if !tx.has_domains || !matches!(op, Op::Rename { .. } | Op::Link { .. }) || !rules::hold(view, 6)? {
         return Ok(false);
     }
     let mut enters = false;

@@ -2,20 +2,20 @@
 //! CONSISTENCY.md, section 14.2.
 
 use dfs_proto::msg::owners::Subject;
-use dfs_proto::msg::policy::{Coding, GOVERNED_MAX, Policy, Quota};
+use dfs_proto::msg::policy::{Coding, Policy, QUOTA_DOMAINS_MAX, Quota};
 use dfs_proto::msg::protection::ScheduleLock;
 use dfs_proto::{Caller, ErrorKind, InodeId, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::{change, owner_limits, reconfigure, require_governable};
+use super::{change, owner_limits, reconfigure, require_can_be_domain};
 use crate::machine::history::schedules;
-use crate::machine::past::{self, Past};
+use crate::machine::pre_images::{self, SnapshotView};
 use crate::machine::scope::{self, Guard};
 use crate::machine::tx::{Failure, Tx, refuse, settle};
 use crate::machine::{permission, rules, tree};
 use crate::state::rows::history::{Creator, ScheduleRow};
 use crate::state::rows::protection::ScheduleLockRow;
-use crate::state::rows::{self, PastRow};
+use crate::state::rows::{self, PreImageRow};
 use crate::state::view::{Fault, Table, View};
 
 /// A directory's own settings. A pre-image holds them in this encoding.
@@ -36,18 +36,18 @@ pub(crate) struct Settings {
 struct WithLock(WithOwners, ScheduleLock);
 
 impl rows::Row for WithLock {
-    const TABLE: Table = Table::Past;
+    const TABLE: Table = Table::PreImages;
 }
 
 #[derive(Serialize, Deserialize)]
 struct WithOwners(Settings, Vec<(Subject, Quota)>);
 
 impl rows::Row for WithOwners {
-    const TABLE: Table = Table::Past;
+    const TABLE: Table = Table::PreImages;
 }
 
 impl rows::Row for Settings {
-    const TABLE: Table = Table::Past;
+    const TABLE: Table = Table::PreImages;
 }
 
 impl Settings {
@@ -90,21 +90,21 @@ pub(crate) fn save(tx: &mut Tx<'_>, directory: InodeId) -> Result<(), Fault> {
     if !rules::hold(tx.view(), 7)? {
         return Ok(());
     }
-    let newest = Past::at(tx.view(), snapshots.newest)?;
+    let newest = SnapshotView::at(tx.view(), snapshots.newest)?;
     if newest.predates(directory)? || newest.saved_settings(directory)?.is_some() {
         return Ok(());
     }
     let settings = Settings::of(tx.view(), directory)?.encode()?;
-    let key = PastRow::settings_key(directory, snapshots.newest);
-    past::index::insert(tx, snapshots.newest, key.bytes())?;
-    tx.put_unnoted(key, &PastRow(Some(settings)))
+    let key = PreImageRow::settings_key(directory, snapshots.newest);
+    pre_images::index::insert(tx, snapshots.newest, key.bytes())?;
+    tx.put_without_pre_image(key, &PreImageRow(Some(settings)))
 }
 
 /// The settings that a directory has in a snapshot.
 pub(crate) fn in_snapshot(view: &dyn View, source: InodeId) -> Result<Settings, Failure> {
-    let Some((past, directory)) = past::seen(view, source)? else { return Ok(Settings::default()) };
-    Ok(match past.saved_settings(directory)? {
-        Some(PastRow(Some(saved))) => Settings::decode(&directory.0.to_be_bytes(), &saved)?,
+    let Some((snapshot_view, directory)) = pre_images::seen(view, source)? else { return Ok(Settings::default()) };
+    Ok(match snapshot_view.saved_settings(directory)? {
+        Some(PreImageRow(Some(saved))) => Settings::decode(&directory.0.to_be_bytes(), &saved)?,
         _ => Settings::of(view, directory)?,
     })
 }
@@ -148,7 +148,8 @@ impl RestoreSettings {
         }
         let (saved, present) = (in_snapshot(view, self.source)?, Settings::of(view, self.target)?);
         // A directory that is older than the snapshot keeps what an administrator has set or cleared since.
-        let is_new = past::seen(view, self.source)?.map_or(Ok(false), |(past, _)| past.predates(self.target))?;
+        let is_new = pre_images::seen(view, self.source)?
+            .map_or(Ok(false), |(snapshot_view, _)| snapshot_view.predates(self.target))?;
         let lacks_quota = saved.quota.is_set() && !present.quota.is_set();
         let lacks_owners = !saved.owners.is_empty() && present.owners.is_empty();
         let lacks_policy = saved.policy.is_set() && !present.policy.is_set();
@@ -190,7 +191,7 @@ impl RestoreSettings {
         let caller = Guard::caller(Guard::of_key(view, self.key, rows::RECLAIM_QUEUE)?.as_ref(), &self.caller);
         Ok(!scope::of_key(view, self.key)??.read_only
             && permission::owns(&tree::directory(view, self.target)?, &caller)
-            && rows::governed(view)?.is_none_or(|row| row.domains < GOVERNED_MAX / 2))
+            && rows::quota_domains(view)?.is_none_or(|row| row.domains < QUOTA_DOMAINS_MAX / 2))
     }
 
     pub(crate) fn apply(&self, tx: &mut Tx<'_>) -> Result<(), Failure> {
@@ -203,7 +204,7 @@ pub(crate) fn replace(tx: &mut Tx<'_>, directory: InodeId, encoded: &[u8], only_
     let new = if encoded.is_empty() { Ok(Settings::default()) } else { Settings::decode(&[], encoded) };
     let new = new.map_err(|_| refuse(ErrorKind::Malformed, "cannot decode the settings of a directory"))?;
     let new = if only_policy { Settings { policy: new.policy, ..Settings::default() } } else { new };
-    require_governable(tx.view(), directory)?;
+    require_can_be_domain(tx.view(), directory)?;
     if let Some(row) = new.schedule
         && schedules::restored(tx.view(), Creator { is_admin: true, ..row.creator }, row)?.is_none()
     {
@@ -234,7 +235,7 @@ fn set(
         }
     }
     if owners != present.owners {
-        require_governable(tx.view(), directory)?;
+        require_can_be_domain(tx.view(), directory)?;
         reconfigure(tx, directory, |tx, _| {
             owner_limits::remove_all(tx, directory)?;
             owners.iter().try_for_each(|(subject, quota)| owner_limits::edit(tx, directory, *subject, |_| *quota))

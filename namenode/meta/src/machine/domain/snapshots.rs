@@ -7,7 +7,7 @@ use dfs_proto::{ErrorKind, Extent, InodeId, SnapshotId};
 
 use super::retained::{add, delete_if_unused, is_limited, snapshot_bytes};
 use super::{WALK_MAX, chain};
-use crate::machine::past::Past;
+use crate::machine::pre_images::SnapshotView;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::usage::shifted;
 use crate::state::extents;
@@ -155,7 +155,7 @@ pub fn retains_overwrites(view: &dyn View, file: InodeId) -> Result<bool, Fault>
 /// Charges a snapshot with the parts of `lost` that it has.
 fn charge(tx: &mut Tx<'_>, holder: Root, file: InodeId, lost: &[Extent]) -> Result<(), Fault> {
     let mut bytes = 0;
-    let kept = mapped_by(&Past::at(tx.view(), holder.1)?.with_short_pages(), file, lost)?;
+    let kept = mapped_by(&SnapshotView::at(tx.view(), holder.1)?.with_short_pages(), file, lost)?;
     for extent in kept {
         // A restore can return a range, which the file then loses again.
         let earlier = tx.get(&CountedExtentRow::key(holder, file, &extent))?.map_or(0, |row| row.0.len);
@@ -187,12 +187,12 @@ fn newest_with(view: &dyn View, file: InodeId, end: SnapshotId) -> Result<Option
         }
     }
     while let Some((snapshot, directory)) = candidates.pop_last() {
-        let past = Past::at(view, snapshot)?;
+        let snapshot_view = SnapshotView::at(view, snapshot)?;
         // The file is newer than this snapshot, and so than all others.
-        if past.predates(file)? {
+        if snapshot_view.predates(file)? {
             break;
         }
-        if past.lies_below(file, &|above| Ok(above == directory))? {
+        if snapshot_view.lies_below(file, &|above| Ok(above == directory))? {
             return Ok(Some((directory, snapshot)));
         }
         candidates.extend(retained::counted_before(view, directory, snapshot)?.map(|older| (older, directory)));

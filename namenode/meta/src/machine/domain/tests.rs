@@ -13,8 +13,8 @@ use dfs_proto::msg::policy::Usage;
 use dfs_proto::{Caller, SetAttr, WireError};
 
 use super::*;
-use crate::inspect::query::domains::{governance, list};
-use crate::machine::command::{Body, HolderChange};
+use crate::inspect::query::domains::{effective_policy, list};
+use crate::machine::command::{Command, HolderChange};
 use crate::state::view::Change;
 use crate::testing::{Rig, kind_of, mkdir, name};
 
@@ -22,7 +22,7 @@ const ROOT: InodeId = InodeId::ROOT;
 const EXCEEDED: Option<ErrorKind> = Some(ErrorKind::QuotaExceeded);
 
 fn limit(rig: &mut Rig, directory: InodeId, bytes: Option<u64>, files: Option<u64>) {
-    rig.apply(Body::Domain(DomainCommand::SetQuota { directory, quota: Quota { bytes, files } })).unwrap();
+    rig.apply(Command::Domain(DomainCommand::SetQuota { directory, quota: Quota { bytes, files } })).unwrap();
 }
 
 fn limited(rig: &mut Rig, parent: InodeId, text: &str, bytes: u64) -> InodeId {
@@ -33,7 +33,7 @@ fn limited(rig: &mut Rig, parent: InodeId, text: &str, bytes: u64) -> InodeId {
 
 /// Only a mount can commit data far beyond a quota.
 fn become_mount(rig: &mut Rig) {
-    rig.apply(Body::DeclareMount { session: rig.session, is_writable: true }).unwrap();
+    rig.apply(Command::DeclareMount { session: rig.session, is_writable: true }).unwrap();
 }
 
 fn pending_walks(rig: &Rig) -> Vec<InodeId> {
@@ -54,7 +54,7 @@ fn finish_walks(rig: &mut Rig) {
         }
         let turn = round % inodes.len();
         inodes.rotate_left(turn);
-        rig.apply(Body::Domain(DomainCommand::Walk { inodes })).unwrap();
+        rig.apply(Command::Domain(DomainCommand::Walk { inodes })).unwrap();
     }
     panic!("the walks do not end");
 }
@@ -84,13 +84,13 @@ fn an_existing_tree_is_counted_in_bounded_steps_and_clearing_leaves_no_rows() {
             rig.write_new(directory, file, 10);
         }
     }
-    assert_eq!((domain_rows(&rig), rows::governed(&rig.state)), (0, Ok(None)));
+    assert_eq!((domain_rows(&rig), rows::quota_domains(&rig.state)), (0, Ok(None)));
     limit(&mut rig, team, Some(1000), None);
-    assert!(governance(&rig.state, team).unwrap().directories[0].counting);
+    assert!(effective_policy(&rig.state, team).unwrap().directories[0].counting);
     finish_walks(&mut rig);
-    let (path, governed) = list(&rig.state, InodeId(0)).unwrap().directories.remove(0);
-    assert_eq!((&path[..], governed.counting), (&b"/team"[..], false));
-    assert_eq!(governed.usage, Usage { bytes: 90, files: 13, directories: 4, size_bytes: 90, stored_bytes: 270 });
+    let (path, quota_domain) = list(&rig.state, InodeId(0)).unwrap().directories.remove(0);
+    assert_eq!((&path[..], quota_domain.counting), (&b"/team"[..], false));
+    assert_eq!(quota_domain.usage, Usage { bytes: 90, files: 13, directories: 4, size_bytes: 90, stored_bytes: 270 });
     limit(&mut rig, team, None, None);
     finish_walks(&mut rig);
     assert_eq!(domain_rows(&rig), 0);
@@ -139,10 +139,10 @@ fn made_by_step(rig: &mut Rig, parent: InodeId, text: &str) -> Result<InodeId, W
         exclusive: true,
         open: None,
         replication: None,
-        private: false,
+        delegated: false,
     };
     let steps = vec![Step { at: rig.now(), caller: Caller::ROOT, inode: Some(first), op }];
-    rig.op(Op::Sequence { steps }).map(|_| first)
+    rig.op(Op::Batch { steps }).map(|_| first)
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn changes_that_a_mount_has_acknowledged_are_accepted_beyond_the_quota() {
     assert_eq!(used(&rig, team), (1000, 3));
     assert_eq!(allowance(&rig.state, file).unwrap().bytes, Some((team, 0)));
     let set = DomainCommand::SetQuota { directory: delegated, quota: Quota { bytes: Some(1), files: None } };
-    assert_eq!(kind_of(rig.apply(Body::Domain(set))), Some(ErrorKind::Private));
+    assert_eq!(kind_of(rig.apply(Command::Domain(set))), Some(ErrorKind::Delegated));
 }
 
 #[test]
@@ -221,7 +221,7 @@ fn the_trash_and_snapshots_are_free_but_an_open_file_is_not() {
     rig.unlink(team, "held", Some(held)).unwrap();
     assert_eq!(used(&rig, team), (17, 3));
     rig.release(held);
-    rig.apply(Body::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
+    rig.apply(Command::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
     rig.unlink(team, "f", None).unwrap();
     assert_eq!(used(&rig, team), (0, 1));
     let chunk = rig.allocate(1)[0];
@@ -229,7 +229,7 @@ fn the_trash_and_snapshots_are_free_but_an_open_file_is_not() {
     assert_eq!(used(&rig, team), (15, 2));
     let grown = |rig: &Rig| rows::grown(&rig.state, 9, &|_| true).unwrap();
     assert_eq!(grown(&rig), [file]);
-    rig.apply(Body::Domain(DomainCommand::Uncharge { inodes: vec![file, team] })).unwrap();
+    rig.apply(Command::Domain(DomainCommand::Uncharge { inodes: vec![file, team] })).unwrap();
     assert_eq!((used(&rig, team), grown(&rig)), ((0, 1), Vec::new()));
 }
 
@@ -239,7 +239,7 @@ fn replication_reaches_existing_new_and_moved_files_but_not_an_explicit_choice()
     let directory = rig.mkdir(ROOT, "d").inode;
     let (old, moved) = (rig.write_scattered(directory, "old", 9), rig.write_new(ROOT, "moved", 1));
     let policy = Policy { replication: Some(5), ..Policy::default() };
-    rig.apply(Body::Domain(DomainCommand::SetPolicy { directory, policy })).unwrap();
+    rig.apply(Command::Domain(DomainCommand::SetPolicy { directory, policy })).unwrap();
     finish_walks(&mut rig);
     let delegated = rig.mkdir_delegated(directory, "sub");
     let new = made_by_step(&mut rig, delegated, "new").unwrap();
@@ -273,7 +273,7 @@ fn random_changes_keep_every_total_right() {
         };
         let mut rig = Rig::new();
         if seed % 2 == 0 {
-            rig.apply(Body::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
+            rig.apply(Command::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
         }
         let mut directories = vec![ROOT];
         for _ in 0..150 {
@@ -307,13 +307,13 @@ fn random_changes_keep_every_total_right() {
                 8 => drop(rig.unlink(from, text, None).or_else(|_| rig.rmdir(from, text))),
                 9 => {
                     let quota = Quota { bytes: (below(3) > 0).then_some(1000), files: None };
-                    drop(rig.apply(Body::Domain(DomainCommand::SetQuota { directory: from, quota })));
+                    drop(rig.apply(Command::Domain(DomainCommand::SetQuota { directory: from, quota })));
                 }
                 10 => {
                     let policy = Policy { replication: [None, Some(1), Some(4)][below(3)], ..Policy::default() };
-                    drop(rig.apply(Body::Domain(DomainCommand::SetPolicy { directory: from, policy })));
+                    drop(rig.apply(Command::Domain(DomainCommand::SetPolicy { directory: from, policy })));
                 }
-                _ => drop(rig.apply(Body::Domain(DomainCommand::Walk { inodes: vec![from] }))),
+                _ => drop(rig.apply(Command::Domain(DomainCommand::Walk { inodes: vec![from] }))),
             }
         }
         finish_walks(&mut rig);
@@ -343,12 +343,12 @@ fn a_removed_file_counts_only_once_a_session_is_known_to_hold_it() {
         let team = limited(&mut rig, ROOT, "team", 10);
         let inode = rig.write_new(team, "f", 10);
         let op = Op::Unlink { parent: team, name: name("f"), hold: None };
-        let Body::Client { id, acked_below, caller, op, .. } = rig.client(op, Vec::new()) else { panic!() };
+        let Command::Client { id, acked_below, caller, op, .. } = rig.client(op, Vec::new()) else { panic!() };
         let (expected, holders) = (Some(inode), Vec::new());
-        rig.apply(Body::Removal { id, acked_below, caller, op, expected, holders, undecided: true }).unwrap();
+        rig.apply(Command::Removal { id, acked_below, caller, op, expected, holders, undecided: true }).unwrap();
         assert_eq!(used(&rig, team), undecided_usage);
         let change = HolderChange { inode, leave: vec![rows::UNDECIDED], join: vec![rig.session] };
-        rig.apply(Body::Holders { changes: vec![change] }).unwrap();
+        rig.apply(Command::Holders { changes: vec![change] }).unwrap();
         assert_eq!(used(&rig, team), (10, 2));
     }
 }

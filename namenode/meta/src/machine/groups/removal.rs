@@ -5,7 +5,7 @@ use dfs_proto::{ErrorKind, WireError, refusals};
 
 use crate::machine::junctions::stubs;
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{links, private};
+use crate::machine::{delegated, links};
 use crate::state::rows::groups::{GroupsRow, RemovedGroupsRow, list, removed};
 use crate::state::rows::{self, junctions, protection};
 use crate::state::view::{Fault, View};
@@ -21,7 +21,7 @@ pub(super) fn apply(tx: &mut Tx<'_>, group: u8, is_lost: bool) -> Result<(), Fai
                 return Err(refuse(ErrorKind::NotEmpty, format!("group {group}: {HAS_JUNCTIONS}")));
             }
             let Some((parent, name)) = links::first_name(tx.view(), junction.stub())? else { continue };
-            private::require_shared(tx.view(), parent)?;
+            delegated::require_undelegated(tx.view(), parent)?;
             stubs::remove(tx, junction, parent, &name)?;
         }
         let numbers = [removed(tx.view())?, vec![group]].concat();

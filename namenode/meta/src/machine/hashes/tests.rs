@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::inspect::fsck;
 use crate::inspect::health::Known;
-use crate::machine::command::Body;
+use crate::machine::command::Command;
 use crate::state::view::{self, Table};
 use crate::testing::{NODES, Rig, kind_of, name};
 
@@ -77,7 +77,7 @@ fn hashes_need_read_permission_and_a_regular_file() {
 fn snapshots_and_the_trash_keep_the_values_and_deletion_removes_them() {
     let mut rig = Rig::new();
     let (inode, blocks) = four_blocks(&mut rig, "a");
-    rig.apply(Body::TakeSnapshot { name: name("s"), mark: 1, late: 0, anyway: false }).unwrap();
+    rig.apply(Command::TakeSnapshot { name: name("s"), mark: 1, late: 0, anyway: false }).unwrap();
     let snapshot = rig.lookup(rig.lookup(ROOT, ".snapshots").unwrap().inode, "s").unwrap().inode;
     let old = rig.lookup(snapshot, "a").unwrap().inode;
     write(&mut rig, inode, 0..HASH_BLOCK, vec![block(0, 2)]);
@@ -87,7 +87,7 @@ fn snapshots_and_the_trash_keep_the_values_and_deletion_removes_them() {
     assert!(rig.state.rows().all(|(table, ..)| table != Table::Hashes));
     assert_eq!(subtrees(&rig, old), blocks);
 
-    rig.apply(Body::SetTrash(Trash { keep_s: 3600, min_age_s: 0 })).unwrap();
+    rig.apply(Command::SetTrash(Trash { keep_s: 3600, min_age_s: 0 })).unwrap();
     let (inode, blocks) = four_blocks(&mut rig, "b");
     rig.unlink(ROOT, "b", None).unwrap();
     assert_eq!(subtrees(&rig, inode), blocks);

@@ -69,7 +69,7 @@ impl RestoreKeys {
     /// A directory that has had entries may be another tenant's, whose snapshots and trash the keys must not reach.
     pub fn is_target_unused(&self, view: &dyn View) -> Result<bool, Fault> {
         let content = rows::inode(view, self.target)?.map(|row| row.content);
-        Ok(matches!(content, Some(Content::Directory { next_cookie: FIRST_COOKIE, private: None, .. })))
+        Ok(matches!(content, Some(Content::Directory { next_cookie: FIRST_COOKIE, delegated_to: None, .. })))
     }
 
     pub(crate) fn apply(&self, tx: &mut Tx<'_>) -> Result<(), Fault> {

@@ -8,8 +8,8 @@ use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId};
 use super::tombstones;
 use crate::machine::junctions::gates;
 use crate::machine::links::{self, Link};
-use crate::machine::past::{self, Past, coverage};
 use crate::machine::permission::{self, EXECUTE};
+use crate::machine::pre_images::{self, SnapshotView, coverage};
 use crate::machine::scope::ancestors::caller_enters;
 use crate::machine::tx::{Failure, refuse};
 use crate::state::rows;
@@ -58,7 +58,7 @@ impl Viewer<'_> {
     ) -> Result<Option<Vec<Name>>, Fault> {
         let Some(last) = tombstones::ancestry(view, directory)? else {
             let sees_all = self.root == InodeId::ROOT && self.caller.uid == 0;
-            return if sees_all { self.path(&Past::at(view, snapshot)?, directory) } else { Ok(None) };
+            return if sees_all { self.path(&SnapshotView::at(view, snapshot)?, directory) } else { Ok(None) };
         };
         let is_owner = rows::inode(&last.view, directory)?.is_some_and(|row| permission::owns(&row, self.caller));
         let Some(mut names) = self.path(view, last.anchor)? else { return Ok(None) };
@@ -84,26 +84,26 @@ pub(crate) fn require_reached_then(view: &dyn View, caller: &Caller, inode: Inod
     if caller.uid == 0 || inode.snapshot().is_none() || listed_directory(inode).is_some() {
         return Ok(());
     }
-    let Some((past, own)) = past::seen(view, inode)? else { return Ok(()) };
-    if rows::setting(view, Setting::PrivateHistory)? == 0 || !coverage::is_partial(view, past.snapshot())? {
+    let Some((snapshot_view, own)) = pre_images::seen(view, inode)? else { return Ok(()) };
+    if rows::setting(view, Setting::PrivateHistory)? == 0 || !coverage::is_partial(view, snapshot_view.snapshot())? {
         return Ok(());
     }
     let viewer = Viewer { root: InodeId::ROOT, caller };
     let must_wait = std::cell::Cell::new(false);
     let is_open_root = |root: InodeId| -> Result<bool, Fault> {
-        if !past.is_root(root)? {
+        if !snapshot_view.is_root(root)? {
             return Ok(false);
         }
-        let is_owner = || Ok(rows::inode(&past, root)?.is_some_and(|row| permission::owns(&row, caller)));
-        let path = links::path(&past, root)?.unwrap_or_default();
+        let is_owner = || Ok(rows::inode(&snapshot_view, root)?.is_some_and(|row| permission::owns(&row, caller)));
+        let path = links::path(&snapshot_view, root)?.unwrap_or_default();
         let top = path.get(1).map_or(root, |(top, _)| *top);
-        must_wait.set(gates::are_unknown(view, top, past.snapshot())?);
-        if must_wait.get() || !gates::admitted(view, caller, top, past.snapshot())? {
+        must_wait.set(gates::are_unknown(view, top, snapshot_view.snapshot())?);
+        if must_wait.get() || !gates::admitted(view, caller, top, snapshot_view.snapshot())? {
             return is_owner();
         }
         for (above, _) in path {
             // A key or a mount that begins below a directory passes it, for as long as it stays there and closed.
-            if !viewer.may(&past, above, EXECUTE)?
+            if !viewer.may(&snapshot_view, above, EXECUTE)?
                 && (viewer.may(view, above, EXECUTE)? || below(view, above, root)?.is_none())
             {
                 return is_owner();
@@ -111,7 +111,7 @@ pub(crate) fn require_reached_then(view: &dyn View, caller: &Caller, inode: Inod
         }
         Ok(true)
     };
-    match is_open_root(own)? || past.lies_below(own, &is_open_root)? {
+    match is_open_root(own)? || snapshot_view.lies_below(own, &is_open_root)? {
         true => Ok(()),
         false if must_wait.get() => {
             Err(refuse(ErrorKind::Unavailable, "metadata group 0 has not yet reported who may read this snapshot"))

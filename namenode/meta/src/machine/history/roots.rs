@@ -7,7 +7,7 @@ use dfs_proto::{ErrorKind, InodeId, Name, SnapshotId};
 use super::schedules::SCHEDULED_MARK;
 use super::{Flush, protection, require_below_limit, tombstones};
 use crate::machine::ops::snapshot;
-use crate::machine::past::Past;
+use crate::machine::pre_images::SnapshotView;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{domain, feed, tree};
 use crate::state::rows::history::{Creator, PartialRow, RootNameRow, RootRow};
@@ -109,7 +109,7 @@ pub(super) fn reply_to(tx: &Tx<'_>, directory: InodeId, change: &SnapshotChange)
     if let SnapshotChange::Take { name, .. } = change
         && let Some(RootNameRow(snapshot)) = tx.get(&RootNameRow::key(directory, name))?
     {
-        let root = tree::directory(&Past::at(tx.view(), snapshot)?, directory)?;
+        let root = tree::directory(&SnapshotView::at(tx.view(), snapshot)?, directory)?;
         return Ok(OpReply::Attr(root.attr(directory.in_snapshot(snapshot))));
     }
     Ok(OpReply::Done)

@@ -76,7 +76,7 @@ pub fn due(view: &dyn View, now: Timestamp) -> Result<Vec<(InodeId, ScheduleRow)
     Ok(found)
 }
 
-/// The directories that need `Body::ExpireSnapshots`.
+/// The directories that need `Command::ExpireSnapshots`.
 pub fn expiring(view: &dyn View) -> Result<Vec<InodeId>, Fault> {
     let mut found = Vec::new();
     for (directory, row) in rows::history::schedules(view)? {

@@ -20,7 +20,7 @@ pub(crate) fn is_marked(view: &dyn View, directory: InodeId, row: &InodeRow) -> 
 pub(crate) fn require_removable(tx: &Tx<'_>, top: InodeId, row: &InodeRow) -> Result<(), Failure> {
     let (view, has_subdirectories) = (tx.view(), row.nlink != 2);
     // The holder of a delegation from before the mark counted has already acknowledged the removal.
-    if tx.snapshots.is_none() || (row.private().is_some() && !has_subdirectories) {
+    if tx.snapshots.is_none() || (row.delegated_to().is_some() && !has_subdirectories) {
         return Ok(());
     }
     let (mut next, last) = if has_subdirectories && may_have_marks(view)? {

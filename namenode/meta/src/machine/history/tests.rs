@@ -9,8 +9,8 @@ use dfs_proto::{Name, Role, SessionId, SnapshotId, Timestamp, WireError};
 
 use super::*;
 use crate::inspect::{history, risk};
-use crate::machine::command::{Body, Command, Reply};
-use crate::machine::past::sweep::{Swept, Uncovered, needless};
+use crate::machine::command::{Command, Reply, StampedCommand};
+use crate::machine::pre_images::sweep::{Swept, Uncovered, needless};
 use crate::machine::rules;
 use crate::state::rows::SnapshotsRow;
 use crate::state::view::{Change, Table};
@@ -29,13 +29,13 @@ fn tenants() -> (Rig, InodeId, InodeId) {
     let scope = Scope { subtree: Some(ours), ..Scope::default() };
     let (name, subtree_path) = ("key".into(), String::new());
     let key = KeyInfo { id: KEY, name, role: Role::Client, scope, subtree_path, expires: None, temporary: false };
-    rig.apply(Body::RegisterKey(key)).unwrap();
+    rig.apply(Command::RegisterKey(key)).unwrap();
     set(&mut rig, Setting::UserSnapshots, 1);
     (rig, ours, theirs)
 }
 
 fn set(rig: &mut Rig, setting: Setting, value: u64) {
-    rig.apply(Body::SetSetting { setting, value }).unwrap();
+    rig.apply(Command::SetSetting { setting, value }).unwrap();
 }
 
 fn ask(rig: &Rig, key: NodeId, request: HistoryRequest) -> Result<HistoryReply, WireError> {
@@ -44,7 +44,7 @@ fn ask(rig: &Rig, key: NodeId, request: HistoryRequest) -> Result<HistoryReply, 
 
 fn change(rig: &mut Rig, key: NodeId, directory: InodeId, change: SnapshotChange) -> Result<HistoryReply, WireError> {
     let (is_admin, caller, flush) = (key == HOLDER, rig.caller.clone(), Flush::default());
-    rig.apply(Body::ChangeSnapshot { key, is_admin, caller, directory, change: change.clone(), flush, call: None })?;
+    rig.apply(Command::ChangeSnapshot { key, is_admin, caller, directory, change: change.clone(), flush, call: None })?;
     ask(rig, key, HistoryRequest::Change { directory, change })
 }
 
@@ -76,8 +76,8 @@ fn reach(rig: &Rig, inode: InodeId) -> Option<ErrorKind> {
 }
 
 /// Applies a command at this time, without the rig's check of the whole state.
-fn apply_at(rig: &mut Rig, secs: i64, body: Body) {
-    let applied = crate::apply(&rig.state, &[Command { now: Timestamp { secs, nanos: 0 }, body }]).unwrap();
+fn apply_at(rig: &mut Rig, secs: i64, command: Command) {
+    let applied = crate::apply(&rig.state, &[StampedCommand { now: Timestamp { secs, nanos: 0 }, command }]).unwrap();
     assert!(applied.outcomes[0].is_ok(), "{:?}", applied.outcomes);
     rig.state.write(applied.changes);
 }
@@ -86,10 +86,10 @@ fn apply_at(rig: &mut Rig, secs: i64, body: Body) {
 fn sweep(rig: &mut Rig, uncovered: &mut Uncovered) -> u64 {
     let (keys, _) = needless(&rig.state, 1000, &mut Swept::default()).unwrap();
     let swept = rows::snapshots_row(&rig.state).unwrap().map(|row| row.removed);
-    rig.apply(Body::ForgetPast { keys, swept }).unwrap();
+    rig.apply(Command::ForgetPreImages { keys, swept }).unwrap();
     loop {
         let (keys, is_last) = uncovered.page(&rig.state, 2).unwrap();
-        rig.apply(Body::ForgetPast { keys, swept: None }).unwrap();
+        rig.apply(Command::ForgetPreImages { keys, swept: None }).unwrap();
         if is_last {
             return rows::snapshots_row(&rig.state).unwrap().unwrap().kept_bytes;
         }
@@ -123,14 +123,16 @@ fn a_repeated_hadoop_snapshot_writes_no_row_and_a_retry_fences_it() {
     let (mut rig, directory, _) = tenants();
     let (call, change) = (CallAttempt { id: [1; 16], number: 0 }, SnapshotChange::Take { name: name("a"), mark: 1 });
     let (caller, flush) = (Caller::ROOT, Flush::default());
-    let body = Body::ChangeSnapshot { key: HOLDER, is_admin: true, caller, directory, change, flush, call: Some(call) };
-    rig.apply(body.clone()).unwrap();
+    let command =
+        Command::ChangeSnapshot { key: HOLDER, is_admin: true, caller, directory, change, flush, call: Some(call) };
+    rig.apply(command.clone()).unwrap();
     rig.mkdir(directory, "later");
     let again =
-        crate::apply(&rig.state, &[Command { now: Timestamp { secs: 0, nanos: 0 }, body: body.clone() }]).unwrap();
+        crate::apply(&rig.state, &[StampedCommand { now: Timestamp { secs: 0, nanos: 0 }, command: command.clone() }])
+            .unwrap();
     assert!(again.outcomes[0].is_ok() && again.changes.is_empty());
-    assert!(matches!(rig.apply(Body::ResumeCall(CallAttempt { number: 1, ..call })), Ok(Reply::Op(_))));
-    assert_eq!(kind_of(rig.apply(body)), Some(ErrorKind::StaleEpoch));
+    assert!(matches!(rig.apply(Command::ResumeCall(CallAttempt { number: 1, ..call })), Ok(Reply::Op(_))));
+    assert_eq!(kind_of(rig.apply(command)), Some(ErrorKind::StaleEpoch));
 }
 
 #[test]
@@ -140,13 +142,13 @@ fn older_names_are_indexed_while_they_change() {
     let files: Vec<_> = (0..12).map(|number| rig.create(directory, &number.to_string()).inode).collect();
     let old = rig.snapshot_root("old");
     assert!(rig.state.rows().all(|(table, ..)| rules::tables(5).contains(&table)));
-    rig.apply(Body::SetRules(rules::NEWEST)).unwrap();
+    rig.apply(Command::SetRules(rules::NEWEST)).unwrap();
     assert_eq!(kind_of(take(&mut rig, HOLDER, directory, "early")), Some(ErrorKind::NotSupported));
     assert_eq!(rename(&mut rig, (directory, "11"), (ROOT, "moved")), None);
     assert_eq!(rename(&mut rig, (directory, "0"), (directory, "renamed")), None);
     rig.unlink(directory, "10", None).unwrap();
     while links::complete_from(&rig.state).unwrap().is_none() {
-        rig.apply(Body::IndexLinks).unwrap();
+        rig.apply(Command::IndexLinks).unwrap();
     }
     let watched = Watched::new(&rig.state);
     let paths = risk::paths(&watched, &[files[11], files[9]]).unwrap();
@@ -176,7 +178,7 @@ fn a_directory_snapshot_keeps_only_the_data_that_had_a_name_in_its_tree() {
     assert_eq!([linked, enters].map(open), [None, STALE]);
     change(&mut rig, KEY, ours, SnapshotChange::Remove { snapshot }).unwrap();
     assert_eq!(sweep(&mut rig, uncovered), 0);
-    assert!(rig.state.rows().all(|(table, ..)| !matches!(table, Table::Past | Table::History)));
+    assert!(rig.state.rows().all(|(table, ..)| !matches!(table, Table::PreImages | Table::History)));
 }
 
 #[test]
@@ -239,10 +241,10 @@ fn schedules_share_numbers_and_keep_the_first_snapshot_of_each_period() {
     take(&mut rig, HOLDER, ours, "manual").unwrap();
     // Hours 96 and 264 begin Mondays. Each hour has a second, repeated command.
     for hour in (0..=340).flat_map(|hour| [hour, hour]) {
-        let command = Body::TakeScheduled { name: name(&hour.to_string()), flush: Flush::default() };
+        let command = Command::TakeScheduled { name: name(&hour.to_string()), flush: Flush::default() };
         apply_at(&mut rig, hour * 3600, command);
         for directory in schedules::expiring(&rig.state).unwrap() {
-            apply_at(&mut rig, hour * 3600, Body::ExpireSnapshots { directory });
+            apply_at(&mut rig, hour * 3600, Command::ExpireSnapshots { directory });
         }
     }
     rig.recount();
@@ -270,7 +272,7 @@ fn snapshot_numbers_continue_beyond_the_bits_of_an_inode_number() {
             assert_eq!(rig.lookup(ours.in_snapshot(*snapshot), text).is_ok(), text == own);
         }
     }
-    rig.apply(Body::RemoveSnapshot { name: name("b") }).unwrap();
+    rig.apply(Command::RemoveSnapshot { name: name("b") }).unwrap();
     assert_eq!(sweep(&mut rig, &mut Uncovered::default()), 2);
 }
 
@@ -278,13 +280,13 @@ fn rows_read_for_100_changes(entries: u64) -> usize {
     let (mut rig, ours, _) = tenants();
     let first = rig.totals().next_inode.0;
     let perform = |rig: &mut Rig, op| {
-        let mut body = rig.client(op, Vec::new());
-        if let Body::Client { id, acked_below, .. } = &mut body {
+        let mut command = rig.client(op, Vec::new());
+        if let Command::Client { id, acked_below, .. } = &mut command {
             *acked_below = id.number;
         }
-        apply_at(rig, 2000, body);
+        apply_at(rig, 2000, command);
     };
-    let snapshot = |text| Body::TakeSnapshot { name: name(text), mark: 0, late: 0, anyway: true };
+    let snapshot = |text| Command::TakeSnapshot { name: name(text), mark: 0, late: 0, anyway: true };
     (0..entries).for_each(|number| perform(&mut rig, mkdir(ours, &number.to_string())));
     apply_at(&mut rig, 2000, snapshot("a"));
     for inode in (0..100).map(|number| InodeId(first + number * (entries / 100))) {
@@ -373,7 +375,7 @@ fn a_change_that_is_too_large_to_record_asks_for_a_rescan() {
 #[test]
 fn a_cursor_expires_by_age_by_size_and_when_the_feed_was_off() {
     let causes: [fn(&mut Rig); 3] = [
-        |rig| apply_at(rig, 10_000, Body::TrimFeed),
+        |rig| apply_at(rig, 10_000, Command::TrimFeed),
         |rig| (0..110).for_each(|number| _ = rig.create(ROOT, &format!("{number:0255}"))),
         |rig| [0, 1].into_iter().for_each(|hours| set(rig, Setting::ChangeFeedHours, hours)),
     ];
@@ -382,7 +384,7 @@ fn a_cursor_expires_by_age_by_size_and_when_the_feed_was_off() {
         set(&mut rig, Setting::ChangeFeedHours, 1);
         follow(&rig, ours, &mut cursor).unwrap();
         rig.create(ours, "file");
-        rig.apply(Body::TrimFeed).unwrap();
+        rig.apply(Command::TrimFeed).unwrap();
         assert_eq!(follow(&rig, ours, &mut { cursor }).unwrap().len(), 1);
         cause(&mut rig);
         assert_eq!(kind_of(follow(&rig, ours, &mut cursor)), STALE);
@@ -392,7 +394,7 @@ fn a_cursor_expires_by_age_by_size_and_when_the_feed_was_off() {
 #[test]
 fn a_subtree_key_lists_and_restores_only_its_own_trash() {
     let (mut rig, ours, theirs) = tenants();
-    rig.apply(Body::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
+    rig.apply(Command::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
     for top in [theirs, ours] {
         let sub = rig.mkdir(top, "sub").inode;
         rig.create(sub, "file");
@@ -408,7 +410,7 @@ fn a_subtree_key_lists_and_restores_only_its_own_trash() {
     let (bin, all) = (own[0].0, rows::list_dir(&rig.state, own[0].0, 0, 10).unwrap());
     assert!(own.iter().map(|(_, entry)| entry.inode).eq(all[2..].iter().map(|(_, entry)| entry.inode)));
     assert_eq!([bin, all[0].1.inode, all[2].1.inode].map(|inode| reach(&rig, inode).is_none()), [false, false, true]);
-    let Ok(Reply::Session(grant)) = rig.apply(Body::OpenSession { description: String::new(), holder: KEY }) else {
+    let Ok(Reply::Session(grant)) = rig.apply(Command::OpenSession { description: String::new(), holder: KEY }) else {
         panic!()
     };
     rig.session = grant.session;
@@ -424,13 +426,13 @@ fn a_mount_stays_writable_until_its_session_ends() {
     use mounts::Buffering::{Mount, Never, Unknown};
     let mut rig = Rig::new();
     let session = rig.session;
-    let declare = |is_writable| Body::DeclareMount { session, is_writable };
+    let declare = |is_writable| Command::DeclareMount { session, is_writable };
     assert_eq!(mounts::buffering(&rig.state, session).unwrap(), Unknown);
     for (is_writable, expected) in [(false, Never), (true, Mount), (false, Mount)] {
         rig.apply(declare(is_writable)).unwrap();
         assert_eq!(mounts::buffering(&rig.state, session).unwrap(), expected);
     }
-    rig.apply(Body::ExpireSessions { sessions: vec![session] }).unwrap();
+    rig.apply(Command::ExpireSessions { sessions: vec![session] }).unwrap();
     rig.apply(declare(true)).unwrap();
     assert!(rig.state.rows().all(|(table, ..)| table != Table::History));
 }
@@ -450,7 +452,7 @@ fn a_removal_does_not_return_snapshots_to_the_key_that_their_directory_has_left(
                 .unwrap();
         },
         |rig, parent| {
-            rig.apply(Body::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
+            rig.apply(Command::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
             let moved = rig.lookup(parent, "moved").unwrap().inode;
             rig.rmdir(parent, "moved").unwrap();
             let (bin, entry) = links::first_name(&rig.state, moved).unwrap().unwrap();
@@ -547,9 +549,9 @@ fn a_restore_removes_only_the_s3_acl_and_only_for_a_writer() {
         let source = inode.in_snapshot(take(&mut rig, HOLDER, ours, "s").unwrap());
         let name = set_attribute(&mut rig, inode, text);
         rig.become_user(5, 5);
-        let body = Box::new(rig.client(Op::RemoveXattr { inode, name }, Vec::new()));
+        let command = Box::new(rig.client(Op::RemoveXattr { inode, name }, Vec::new()));
         let qualifier = dfs_proto::msg::qualifier::Qualifier::Unshare { source };
-        assert_eq!(kind_of(rig.apply(Body::Qualified { qualifier, body })), refusal);
+        assert_eq!(kind_of(rig.apply(Command::Qualified { qualifier, command })), refusal);
         assert_eq!(rig.attr(inode).xattrs.is_empty(), refusal.is_none());
     }
 }
@@ -564,7 +566,7 @@ fn a_key_moves_only_from_a_removed_directory_to_an_unused_one() {
     assert_eq!(command(&rig, new), None);
     rig.rmdir(ROOT, "ours").unwrap();
     for (target, refusal) in [(theirs, DENIED), (new, None)] {
-        rig.apply(Body::RestoreKeys(command(&rig, target).unwrap())).unwrap();
+        rig.apply(Command::RestoreKeys(command(&rig, target).unwrap())).unwrap();
         assert_eq!(reach(&rig, target), refusal);
     }
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::machine::feed;
 use crate::machine::history::Flush;
 use crate::machine::ops::snapshot;
-use crate::machine::past::coverage;
+use crate::machine::pre_images::coverage;
 use crate::machine::transactions;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows::access::PartRow;
@@ -62,7 +62,7 @@ pub(crate) fn claim(tx: &mut Tx<'_>, directory: InodeId) -> Result<Option<Snapsh
     match tx.span.take() {
         _ if junctions.is_empty() => Ok(None),
         Some(span) if span.row.junctions == junctions => span.record(tx).map(Some),
-        _ => Err(refuse(ErrorKind::Private, "the snapshot needs the other metadata groups")),
+        _ => Err(refuse(ErrorKind::Delegated, "the snapshot needs the other metadata groups")),
     }
 }
 

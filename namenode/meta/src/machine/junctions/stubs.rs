@@ -10,7 +10,7 @@ use super::targets::{NewTarget, Prepare, TargetChange};
 use crate::machine::history::places::joined;
 use crate::machine::ops::{rmdir, trash};
 use crate::machine::tx::{Failure, Tx, refuse, settle};
-use crate::machine::{links, permission, private, removal, reserved, transactions, tree};
+use crate::machine::{delegated, links, permission, removal, reserved, transactions, tree};
 use crate::state::acl::Which;
 use crate::state::rows::junctions::{FormerGatesRow, MarksRow};
 use crate::state::rows::{self, InodeRow};
@@ -85,7 +85,7 @@ impl JunctionChange {
         if !GroupId::of_inode(parent).is_first() {
             return Err(refuse(ErrorKind::NotSupported, "a junction cannot lie inside another junction"));
         }
-        private::require_shared(view, parent)?;
+        delegated::require_undelegated(view, parent)?;
         let directory = tree::directory(view, parent)?;
         permission::require_add(view, parent, &directory, caller)?;
         if self.action != Action::Remove {
@@ -141,7 +141,7 @@ impl JunctionChange {
         match self.action {
             Action::Remove => {
                 remove(tx, self.junction, parent, &name)?;
-                return Ok(trash::note_kept(tx, parent, owner, tx.now)?);
+                return Ok(trash::record_kept(tx, parent, owner, tx.now)?);
             }
             Action::Add { mark, .. } => {
                 let MarksRow(mut marks) = tx.get(&MarksRow::key())?.unwrap_or_default();

@@ -9,7 +9,7 @@ use crate::machine::domain::{self, Check, DomainCommand};
 use crate::machine::history::{snapshottable, tombstones};
 use crate::machine::ops::rmdir;
 use crate::machine::tx::{Failure, Tx, refuse, settle};
-use crate::machine::{groups, private, transactions, tree, xattrs};
+use crate::machine::{delegated, groups, transactions, tree, xattrs};
 use crate::state::acl::Acl;
 use crate::state::rows::junctions::{GatesRow, TargetRow, TransactionId};
 use crate::state::rows::{self, InodeRow};
@@ -67,7 +67,7 @@ impl Prepare {
         match &old {
             Some(old) if old.transaction == transaction && old.is_prepared() => return Ok(()),
             Some(old) if old.transaction >= transaction => return Err(transactions::overtaken()),
-            _ => private::require_shared(tx.view(), self.directory())?,
+            _ => delegated::require_undelegated(tx.view(), self.directory())?,
         }
         let (own_policy, inherited) = old.clone().map(|old| (old.own_policy, old.inherited)).unwrap_or_default();
         let state = match (&self.change, old) {
@@ -149,7 +149,7 @@ pub(crate) fn finish(tx: &mut Tx<'_>, junction: JunctionId, id: TransactionId, h
 }
 
 fn is_in_use(tx: &Tx<'_>, target: InodeId) -> Result<bool, Fault> {
-    Ok(rows::has_entries(tx.view(), target)? || settle(private::require_shared(tx.view(), target))?.is_err())
+    Ok(rows::has_entries(tx.view(), target)? || settle(delegated::require_undelegated(tx.view(), target))?.is_err())
 }
 
 /// Deletes a removed target once neither the trash nor a snapshot of its own needs it.
@@ -159,7 +159,7 @@ pub(crate) fn purge(tx: &mut Tx<'_>, junction: JunctionId, row: &TargetRow) -> R
     if tx.now.secs < since.secs.saturating_add_unsigned(KEPT_MIN_S + trash_s)
         || tombstones::is_needed(tx.view(), target)?
         || is_in_use(tx, target)?
-        || settle(private::require_shared(tx.view(), InodeId::ROOT))?.is_err()
+        || settle(delegated::require_undelegated(tx.view(), InodeId::ROOT))?.is_err()
     {
         return Ok(());
     }

@@ -1,7 +1,7 @@
 use dfs_proto::msg::policy::Storage;
 
 use super::*;
-use crate::machine::command::Body;
+use crate::machine::command::Command;
 use crate::machine::domain::DomainCommand;
 use crate::testing::{Rig, Watched};
 
@@ -16,13 +16,13 @@ fn class(name: &str) -> Class {
 }
 
 fn set(rig: &mut Rig, directory: InodeId, policy: Policy) {
-    rig.apply(Body::Domain(DomainCommand::SetPolicy { directory, policy })).unwrap();
+    rig.apply(Command::Domain(DomainCommand::SetPolicy { directory, policy })).unwrap();
 }
 
 /// Reviews what is due `later_s` from now, and records the result.
 fn work(rig: &mut Rig, later_s: u64) -> Batch {
     let batch = review(&rig.state, 0, seconds(rig.now()) + later_s).unwrap();
-    rig.apply(Body::Domain(DomainCommand::Reviewed(batch.reviewed.clone()))).unwrap();
+    rig.apply(Command::Domain(DomainCommand::Reviewed(batch.reviewed.clone()))).unwrap();
     batch
 }
 
@@ -77,7 +77,7 @@ fn a_review_that_a_change_has_overtaken_is_repeated() {
     let outdated = review(&rig.state, 0, seconds(rig.now()) + 1).unwrap().reviewed;
     set(&mut rig, directory, Policy { replication: Some(4), ..Policy::default() });
     let chunk = outdated[0].chunk;
-    rig.apply(Body::Domain(DomainCommand::Reviewed(outdated))).unwrap();
+    rig.apply(Command::Domain(DomainCommand::Reviewed(outdated))).unwrap();
     let target = |rig: &Rig| rows::chunk(&rig.state, chunk).unwrap().unwrap().target;
     assert_eq!(target(&rig), 4);
     assert_eq!(work(&mut rig, 1).reviewed[0].replication, Some(4));
@@ -114,9 +114,9 @@ fn a_chunk_keeps_its_replicas_while_a_snapshot_has_a_replicated_file_in_it() {
     let held = work(&mut rig, 100);
     assert_eq!((held.reviewed.len(), held.schemes.len()), (1, 0));
 
-    rig.apply(Body::RemoveSnapshot { name: crate::testing::name("before") }).unwrap();
-    let (keys, _) = crate::machine::past::needless(&rig.state, 99, &mut Default::default()).unwrap();
-    rig.apply(Body::ForgetPast { keys, swept: None }).unwrap();
+    rig.apply(Command::RemoveSnapshot { name: crate::testing::name("before") }).unwrap();
+    let (keys, _) = crate::machine::pre_images::needless(&rig.state, 99, &mut Default::default()).unwrap();
+    rig.apply(Command::ForgetPreImages { keys, swept: None }).unwrap();
     assert_eq!(work(&mut rig, 100).schemes[&Some(SCHEME)], [chunk]);
 }
 
@@ -128,12 +128,12 @@ fn a_file_that_leaves_its_policy_during_a_compaction_gets_replicas() {
         set(&mut rig, cold, coded(SCHEME, 0));
         let file = rig.write_new(cold, "f", 10);
         let (source, chunk) = (rig.extents(file)[0].chunk, rig.totals().next_chunk);
-        rig.apply(Body::SetCoding { chunks: vec![source], scheme: Some(SCHEME) }).unwrap();
+        rig.apply(Command::SetCoding { chunks: vec![source], scheme: Some(SCHEME) }).unwrap();
         let sources = vec![(source, rows::chunk(&rig.state, source).unwrap().unwrap().epoch)];
         let pieces = vec![dfs_proto::msg::node::Piece { source: 0, offset: 0, len: 10 }];
-        rig.apply(Body::BeginCompaction { sources, pieces, nodes: crate::testing::NODES[..3].to_vec() }).unwrap();
+        rig.apply(Command::BeginCompaction { sources, pieces, nodes: crate::testing::NODES[..3].to_vec() }).unwrap();
         set(&mut rig, cold, Policy::default());
-        rig.apply(Body::Relocate { chunk, extents: vec![(file, 10)] }).unwrap();
+        rig.apply(Command::Relocate { chunk, extents: vec![(file, 10)] }).unwrap();
 
         // Without a review, the walk over the stripes finds the chunk.
         let is_reviewed = work(&mut rig, 100).schemes.get(&None).is_some_and(|chunks| chunks.contains(&chunk));

@@ -5,8 +5,8 @@ use dfs_proto::msg::meta::Op;
 use dfs_proto::{InodeId, SessionId, refusals};
 
 use super::{contains, store};
+use crate::machine::delegated::Touched;
 use crate::machine::links;
-use crate::machine::private::Touched;
 use crate::machine::tx::{Failure, Tx};
 use crate::state::rows;
 use crate::state::rows::migration::{Migration, Phase, migrations};
@@ -32,20 +32,20 @@ impl Intent {
     pub fn of(op: &Op) -> Intent {
         match op {
             // Each step of a batch is admitted in its turn.
-            Op::Sequence { .. }
+            Op::Batch { .. }
             | Op::Release { .. }
             | Op::AllocateChunks { .. }
             | Op::CloseSession
-            | Op::NoteReads { .. }
+            | Op::RecordReads { .. }
             | Op::Unlock { .. }
             | Op::RenewLeases { .. }
             | Op::Reserve { .. }
-            | Op::Share { .. }
+            | Op::Undelegate { .. }
             | Op::Return { .. }
             | Op::Open { write: false, .. } => Intent::Harmless,
             Op::Commit { .. }
             | Op::CommitHashed { .. }
-            | Op::Passed { .. }
+            | Op::Elided { .. }
             | Op::BeginJournal { .. }
             | Op::Open { .. } => Intent::Stores,
             Op::Make { .. }
@@ -104,7 +104,7 @@ pub fn affected(view: &dyn View, inodes: &[InodeId]) -> Result<Vec<Migration>, F
 /// Whether the session may have written the file under a delegation, and so needs a grant to return that.
 pub fn is_delegated_to(view: &dyn View, session: SessionId, file: InodeId) -> Result<bool, Fault> {
     for parent in links::parents(view, file, usize::MAX)? {
-        if rows::inode(view, parent)?.and_then(|row| row.private()) == Some(session) {
+        if rows::inode(view, parent)?.and_then(|row| row.delegated_to()) == Some(session) {
             return Ok(true);
         }
     }

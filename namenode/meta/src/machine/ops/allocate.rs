@@ -37,13 +37,13 @@ fn allocate(tx: &mut Tx<'_>, client: &Client<'_>, replication: u8, nodes: &[Node
     // An admin state may have changed since the leader chose these datanodes. Repair can add a missing replica after
     // the seal, but the chunk needs at least one datanode.
     let mut nodes = nodes.to_vec();
-    let duties = rows::duties(tx.view())?;
-    if nodes.iter().all(|node| duties.contains_key(node)) {
+    let admin_states = rows::admin_states(tx.view())?;
+    if nodes.iter().all(|node| admin_states.contains_key(node)) {
         // This refusal is stored, so it must not be of a kind that makes the client repeat the same request.
         let kind = if rules::hold(tx.view(), 1)? { ErrorKind::TooFewNodes } else { ErrorKind::Unavailable };
         return Err(refuse(kind, "the datanodes chosen for the chunk are no longer in service"));
     }
-    nodes.retain(|node| !duties.contains_key(node));
+    nodes.retain(|node| !admin_states.contains_key(node));
     let nodes = &nodes[..];
     let replicas = nodes
         .iter()

@@ -11,12 +11,12 @@ use super::fallocate::{range_end, touched};
 use crate::machine::apply::Client;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::usage::{PIECE_EXTENTS_MAX, Usage, in_range, shifted};
-use crate::machine::{grants, hashes, past, rules, tree};
+use crate::machine::{grants, hashes, pre_images, rules, tree};
 use crate::state::rows::{self, ChunkState, Content, FileSpan, InodeRow};
 use crate::state::view::{Fault, View};
 
 /// The most rows that are examined to find a range's extents in a snapshot.
-const PAST_ROWS_MAX: usize = 8 * PIECE_EXTENTS_MAX;
+const PRE_IMAGES_MAX: usize = 8 * PIECE_EXTENTS_MAX;
 
 /// Where a range begins.
 #[derive(Clone, Copy)]
@@ -42,14 +42,14 @@ pub(crate) fn apply(
         let (len, file) = (len.min(size_bytes.saturating_sub(source.offset)), FileSpan { inode, size_bytes });
         Ok((len, shareable(view, client.session, file, source.offset, source.offset + len)?))
     };
-    let (len, (shared, shared_to)) = match past::seen(tx.view(), source.inode)? {
+    let (len, (shared, shared_to)) = match pre_images::seen(tx.view(), source.inode)? {
         None => find(tx.view(), source.inode)?,
-        Some((past, inode)) => {
-            let past = past.at_most(PAST_ROWS_MAX);
-            match find(&past, inode)? {
+        Some((snapshot_view, inode)) => {
+            let snapshot_view = snapshot_view.at_most(PRE_IMAGES_MAX);
+            match find(&snapshot_view, inode)? {
                 // A longer scan would delay all other commands. The client copies some bytes instead, and then asks for
                 // the rest.
-                (len, _) if past.is_cut() => (len, (Vec::new(), source.offset)),
+                (len, _) if snapshot_view.is_cut() => (len, (Vec::new(), source.offset)),
                 found => found,
             }
         }
@@ -92,7 +92,7 @@ fn cloned_subtrees(view: &dyn View, source: Place, to: &Range<u64>) -> Result<Ve
     if source.offset != to.start {
         return Ok(Vec::new());
     }
-    past::within(view, source.inode, |view, inode| {
+    pre_images::within(view, source.inode, |view, inode| {
         let mut subtrees = hashes::recorded(view, inode, tree::live_inode(view, inode)?.version)?;
         subtrees.retain(|subtree| to.start <= subtree.span.offset && subtree.span.end() <= to.end);
         Ok(subtrees)

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dfs_proto::limits::{CHUNK_MAX, GATHER_PIECES_MAX, GATHER_SOURCES_MAX, RANGE_EXTENTS_MAX};
+use dfs_proto::limits::{CHUNK_MAX, COMPACTION_PIECES_MAX, COMPACTION_SOURCES_MAX, RANGE_EXTENTS_MAX};
 use dfs_proto::msg::node::Piece;
 use dfs_proto::{ChunkId, Epoch, ErrorKind, Extent, InodeId, NodeId};
 
@@ -50,7 +50,7 @@ pub(crate) fn begin(
     tx.totals.next_chunk = ChunkId(chunk.0 + 1);
     tx.totals.counts.chunks += 1;
     let row = ChunkRow {
-        state: ChunkState::Gathering,
+        state: ChunkState::Compacting,
         epoch: Epoch::FIRST,
         len,
         live_bytes: 0,
@@ -80,12 +80,12 @@ fn source(tx: &Tx<'_>, chunk: ChunkId, epoch: Epoch) -> Result<ChunkRow, Failure
 }
 
 fn check_nodes(tx: &Tx<'_>, nodes: &[NodeId], target: u8) -> Result<(), Failure> {
-    let duties = rows::duties(tx.view())?;
+    let admin_states = rows::admin_states(tx.view())?;
     for (i, node) in nodes.iter().enumerate() {
         if nodes[..i].contains(node) {
             return Err(refuse(ErrorKind::Malformed, format!("node {node} was chosen twice")));
         }
-        if duties.contains_key(node) || rows::datanode(tx.view(), *node)?.is_none() {
+        if admin_states.contains_key(node) || rows::datanode(tx.view(), *node)?.is_none() {
             return Err(refuse(ErrorKind::Unavailable, format!("node {node} is not in service")));
         }
     }
@@ -103,8 +103,8 @@ pub(crate) fn relocate(tx: &mut Tx<'_>, chunk: ChunkId, extents: &[(InodeId, u64
     let compaction = rows::compaction(tx.view(), chunk)?.ok_or_else(over)?;
     let row = rows::chunk(tx.view(), chunk)?.ok_or_else(over)?;
     let len = row.len;
-    if row.state == ChunkState::Gathering {
-        chunks::gathered(tx, chunk, row)?;
+    if row.state == ChunkState::Compacting {
+        chunks::compacted(tx, chunk, row)?;
         crate::machine::stripes::inherit(tx, &compaction.sources, chunk)?;
     }
     let moves = Moves::of(chunk, &compaction);
@@ -161,8 +161,8 @@ fn relocate_one(
 }
 
 pub(crate) fn end(tx: &mut Tx<'_>, chunk: ChunkId) -> Result<Reply, Failure> {
-    if let Some(row) = rows::chunk(tx.view(), chunk)?.filter(|row| row.state == ChunkState::Gathering) {
-        chunks::forget_gathering(tx, chunk, &row)?;
+    if let Some(row) = rows::chunk(tx.view(), chunk)?.filter(|row| row.state == ChunkState::Compacting) {
+        chunks::forget_compaction(tx, chunk, &row)?;
     }
     if rows::compaction(tx.view(), chunk)?.is_some() {
         tx.delete(CompactionRow::key(chunk));
@@ -214,7 +214,10 @@ impl Moves {
 
 /// Validates a plan whose sources have these rows.
 pub(crate) fn check(pieces: &[Piece], sources: &[&ChunkRow]) -> Result<u32, String> {
-    if sources.is_empty() || sources.len() > GATHER_SOURCES_MAX || pieces.is_empty() || pieces.len() > GATHER_PIECES_MAX
+    if sources.is_empty()
+        || sources.len() > COMPACTION_SOURCES_MAX
+        || pieces.is_empty()
+        || pieces.len() > COMPACTION_PIECES_MAX
     {
         return Err(format!("a compaction cannot have {} sources and {} pieces", sources.len(), pieces.len()));
     }

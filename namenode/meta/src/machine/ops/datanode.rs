@@ -3,17 +3,17 @@
 use std::net::SocketAddr;
 
 use dfs_proto::limits::BALANCE_POINTS_MAX;
-use dfs_proto::msg::admin::{Balance, Duty};
+use dfs_proto::msg::admin::{AdminState, Balance};
 use dfs_proto::{ErrorKind, NodeId};
 
 use crate::machine::admin_state;
 use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::state::rows::{self, BalanceRow, DatanodeRow, DutyRow};
+use crate::state::rows::{self, AdminStateRow, BalanceRow, DatanodeRow};
 
 pub(crate) fn put(tx: &mut Tx<'_>, node: NodeId, addr: SocketAddr) -> Result<Reply, Failure> {
     tx.config()?;
-    if let Duty::Removed { .. } = rows::duty(tx.view(), node)? {
+    if let AdminState::Removed { .. } = rows::admin_state(tx.view(), node)? {
         return Err(refuse(ErrorKind::Forbidden, admin_state::removed(node)));
     }
     let row = DatanodeRow { addr };
@@ -24,26 +24,31 @@ pub(crate) fn put(tx: &mut Tx<'_>, node: NodeId, addr: SocketAddr) -> Result<Rep
 }
 
 /// `before` is the state that the proposer saw, so the second of two concurrent changes is refused.
-pub(crate) fn set_duty(tx: &mut Tx<'_>, node: NodeId, before: Duty, after: Duty) -> Result<Reply, Failure> {
+pub(crate) fn set_admin_state(
+    tx: &mut Tx<'_>,
+    node: NodeId,
+    before: AdminState,
+    after: AdminState,
+) -> Result<Reply, Failure> {
     if rows::datanode(tx.view(), node)?.is_none() {
         return Err(refuse(ErrorKind::NotFound, format!("no such datanode: {node}")));
     }
-    if rows::duty(tx.view(), node)? != before {
+    if rows::admin_state(tx.view(), node)? != before {
         return Err(refuse(
             ErrorKind::Unavailable,
             format!("another request has just changed the admin state of node {node}"),
         ));
     }
     admin_state::check_step(node, before, after)?;
-    let leaves_nothing = matches!(after, Duty::Decommissioned { .. } | Duty::Removed { .. });
+    let leaves_nothing = matches!(after, AdminState::Decommissioned { .. } | AdminState::Removed { .. });
     if leaves_nothing && !rows::node_chunks(tx.view(), node, 1)?.is_empty() {
         return Err(refuse(ErrorKind::NotEmpty, format!("node {node} still holds replicas")));
     }
     match after {
-        Duty::Serving => tx.delete(DutyRow::key(node)),
-        duty => tx.put(DutyRow::key(node), &DutyRow { duty })?,
+        AdminState::Serving => tx.delete(AdminStateRow::key(node)),
+        admin_state => tx.put(AdminStateRow::key(node), &AdminStateRow { admin_state })?,
     }
-    if let Duty::Removed { .. } = after {
+    if let AdminState::Removed { .. } = after {
         tx.delete(DatanodeRow::key(node));
     }
     Ok(Reply::Done)
@@ -67,55 +72,55 @@ mod tests {
     use dfs_proto::{InodeId, Timestamp};
 
     use super::*;
-    use crate::machine::command::Body;
+    use crate::machine::command::Command;
     use crate::testing::{NODES, Rig, kind_of};
 
     const T: Timestamp = Timestamp { secs: 1000, nanos: 0 };
-    const LEAVING: Duty = Duty::Decommissioning { since: T, chunks: 1, bytes: 100 };
-    const GONE: Duty = Duty::Decommissioned { since: T };
-    const REMOVED: Duty = Duty::Removed { since: T };
+    const LEAVING: AdminState = AdminState::Decommissioning { since: T, chunks: 1, bytes: 100 };
+    const GONE: AdminState = AdminState::Decommissioned { since: T };
+    const REMOVED: AdminState = AdminState::Removed { since: T };
 
-    fn set(before: Duty, after: Duty) -> Body {
-        Body::SetDuty { node: NODES[0], before, after }
+    fn set(before: AdminState, after: AdminState) -> Command {
+        Command::SetAdminState { node: NODES[0], before, after }
     }
 
     #[test]
     fn a_node_is_done_when_nothing_counts_on_it_and_its_number_is_never_used_again() {
         let mut rig = Rig::new();
         let file = rig.write_new(InodeId::ROOT, "a", 100);
-        rig.apply(set(Duty::Serving, LEAVING)).unwrap();
+        rig.apply(set(AdminState::Serving, LEAVING)).unwrap();
         assert_eq!(kind_of(rig.apply(set(LEAVING, GONE))), Some(ErrorKind::NotEmpty));
         let chunk = rig.extents(file)[0].chunk;
         let row = rows::chunk(&rig.state, chunk).unwrap().unwrap();
-        let back = Body::AddReplica { chunk, epoch: row.epoch, len: row.len, node: NODES[0] };
-        rig.apply(Body::AddReplica { chunk, epoch: row.epoch, len: row.len, node: NODES[3] }).unwrap();
-        rig.apply(Body::DropReplica { chunk, epoch: row.epoch, node: NODES[0] }).unwrap();
+        let back = Command::AddReplica { chunk, epoch: row.epoch, len: row.len, node: NODES[0] };
+        rig.apply(Command::AddReplica { chunk, epoch: row.epoch, len: row.len, node: NODES[3] }).unwrap();
+        rig.apply(Command::DropReplica { chunk, epoch: row.epoch, node: NODES[0] }).unwrap();
         assert_eq!(kind_of(rig.apply(back)), Some(ErrorKind::NotPermitted));
         rig.apply(set(LEAVING, GONE)).unwrap();
         rig.apply(set(GONE, REMOVED)).unwrap();
         let addr: SocketAddr = "10.0.0.9:7".parse().unwrap();
-        assert_eq!(kind_of(rig.apply(Body::PutDatanode { node: NODES[0], addr })), Some(ErrorKind::Forbidden));
-        assert_eq!(kind_of(rig.apply(set(REMOVED, Duty::Serving))), Some(ErrorKind::NotFound));
+        assert_eq!(kind_of(rig.apply(Command::PutDatanode { node: NODES[0], addr })), Some(ErrorKind::Forbidden));
+        assert_eq!(kind_of(rig.apply(set(REMOVED, AdminState::Serving))), Some(ErrorKind::NotFound));
         assert_eq!(rows::datanode(&rig.state, NODES[0]).unwrap(), None);
     }
 
     #[test]
-    fn a_duty_changes_only_from_what_the_proposer_saw() {
+    fn an_admin_state_changes_only_from_what_the_proposer_saw() {
         let mut rig = Rig::new();
-        rig.apply(set(Duty::Serving, LEAVING)).unwrap();
+        rig.apply(set(AdminState::Serving, LEAVING)).unwrap();
         assert_eq!(
-            kind_of(rig.apply(set(Duty::Serving, Duty::Maintenance { until: T }))),
+            kind_of(rig.apply(set(AdminState::Serving, AdminState::Maintenance { until: T }))),
             Some(ErrorKind::Unavailable)
         );
-        rig.apply(set(LEAVING, Duty::Serving)).unwrap();
-        assert!(rows::duties(&rig.state).unwrap().is_empty());
+        rig.apply(set(LEAVING, AdminState::Serving)).unwrap();
+        assert!(rows::admin_states(&rig.state).unwrap().is_empty());
         assert_eq!(kind_of(rig.apply(set(LEAVING, GONE))), Some(ErrorKind::Unavailable));
     }
 
     #[test]
-    fn a_chunk_is_not_placed_on_a_node_whose_duty_changed_meanwhile() {
+    fn a_chunk_is_not_placed_on_a_node_whose_admin_state_changed_meanwhile() {
         let mut rig = Rig::new();
-        rig.apply(set(Duty::Serving, LEAVING)).unwrap();
+        rig.apply(set(AdminState::Serving, LEAVING)).unwrap();
         let chunk = rig.allocate(1)[0];
         assert_eq!(rows::chunk(&rig.state, chunk).unwrap().unwrap().replicas, NODES[1..3]);
     }
@@ -125,7 +130,7 @@ mod tests {
         let mut rig = Rig::new();
         let before = rows::datanodes(&rig.state).unwrap().len();
         let addr: SocketAddr = "10.0.0.9:7".parse().unwrap();
-        rig.apply(Body::PutDatanode { node: NodeId(11), addr }).unwrap();
+        rig.apply(Command::PutDatanode { node: NodeId(11), addr }).unwrap();
         assert_eq!(rows::datanode(&rig.state, NodeId(11)).unwrap(), Some(DatanodeRow { addr }));
         assert_eq!(rows::datanodes(&rig.state).unwrap().len(), before);
     }

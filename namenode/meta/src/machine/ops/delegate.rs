@@ -54,11 +54,11 @@ fn grant(tx: &mut Tx<'_>, session: SessionId, inode: InodeId, xattrs: &mut Deleg
             true
         })?;
     }
-    if let Content::Directory { private, .. } = &mut row.content {
-        *private = Some(session);
+    if let Content::Directory { delegated_to, .. } = &mut row.content {
+        *delegated_to = Some(session);
     }
     // Writing the row invalidates the caches of other sessions. A snapshot would show no difference.
-    tx.put_unnoted(InodeRow::key(inode), &row)?;
+    tx.put_without_pre_image(InodeRow::key(inode), &row)?;
     record(tx, session, inode)
 }
 

@@ -108,7 +108,7 @@ fn has_name(view: &dyn View, inode: InodeId) -> Result<bool, Fault> {
     }
 }
 
-/// `Body::Forfeit`.
+/// `Command::Forfeit`.
 pub(crate) fn forfeit(tx: &mut Tx<'_>, session: SessionId) -> Result<(), Fault> {
     if rules::hold(tx.view(), RULES)? && rows::session(tx.view(), session)?.is_some() {
         tx.put(ForfeitRow::key(session), &ForfeitRow)?;
@@ -159,7 +159,7 @@ mod tests {
     use dfs_proto::msg::qualifier::Qualifier;
 
     use super::*;
-    use crate::machine::command::{Body, Reply};
+    use crate::machine::command::{Command, Reply};
     use crate::testing::{Rig, kind_of, name};
 
     const LOST: Option<ErrorKind> = Some(ErrorKind::NoLocks);
@@ -178,7 +178,7 @@ mod tests {
     /// Switches to the session of a new mount.
     fn mount(rig: &mut Rig) {
         rig.open_session();
-        rig.apply(Body::DeclareMount { session: rig.session, is_writable: true }).unwrap();
+        rig.apply(Command::DeclareMount { session: rig.session, is_writable: true }).unwrap();
     }
 
     fn mount_with(rig: &mut Rig, inode: InodeId, claim: LockClaim) -> SessionId {
@@ -203,18 +203,18 @@ mod tests {
             exclusive: true,
             open: None,
             replication: None,
-            private: false,
+            delegated: false,
         }
     }
 
     fn expire(rig: &mut Rig, session: SessionId) {
-        rig.apply(Body::ExpireSessions { sessions: vec![session] }).unwrap();
+        rig.apply(Command::ExpireSessions { sessions: vec![session] }).unwrap();
         rig.open_session();
     }
 
     fn reclaim(rig: &mut Rig, from: SessionId, inode: InodeId, claim: LockClaim) -> Option<ErrorKind> {
-        let body = Box::new(rig.client(Op::Lock { inode, claim }, Vec::new()));
-        kind_of(rig.apply(Body::Qualified { qualifier: Qualifier::Reclaim { from }, body }))
+        let command = Box::new(rig.client(Op::Lock { inode, claim }, Vec::new()));
+        kind_of(rig.apply(Command::Qualified { qualifier: Qualifier::Reclaim { from }, command }))
     }
 
     #[test]
@@ -243,7 +243,7 @@ mod tests {
         let lock = claim(0, LockMode::Exclusive);
         for (rules, keep_s, outcome) in [(NAME_RULES, 100, LOST), (NAME_RULES, 0, LOST), (RULES, 100, None)] {
             let (mut rig, inode) = rig_with_file(rules);
-            rig.apply(Body::SetTrash(dfs_proto::msg::admin::Trash { keep_s, min_age_s: 0 })).unwrap();
+            rig.apply(Command::SetTrash(dfs_proto::msg::admin::Trash { keep_s, min_age_s: 0 })).unwrap();
             let kept = rig.create(InodeId::ROOT, "kept").inode;
             let mount = mount_with(&mut rig, inode, lock);
             rig.op(Op::Lock { inode: kept, claim: lock }).unwrap();
@@ -269,19 +269,19 @@ mod tests {
         let lock = claim(0, LockMode::Exclusive);
         let (mut rig, inode) = rig_with_file(RULES);
         let evicted = mount_with(&mut rig, inode, lock);
-        rig.apply(Body::Forfeit(evicted)).unwrap();
+        rig.apply(Command::Forfeit(evicted)).unwrap();
         expire(&mut rig, evicted);
         assert_eq!(reclaim(&mut rig, evicted, inode, lock), LOST);
 
         let mount = mount_with(&mut rig, inode, lock);
         expire(&mut rig, mount);
-        let opened = rig.apply(Body::OpenSession { description: "other".into(), holder: NodeId(4711) });
+        let opened = rig.apply(Command::OpenSession { description: "other".into(), holder: NodeId(4711) });
         let Ok(Reply::Session(grant)) = opened else { panic!("{opened:?}") };
         rig.session = grant.session;
         assert_eq!(reclaim(&mut rig, mount, inode, lock), LOST);
 
         let running = mount_with(&mut rig, inode, claim(20, LockMode::Exclusive));
-        rig.apply(Body::Recover { survivor: NodeId(1), others: Vec::new() }).unwrap();
+        rig.apply(Command::Recover { survivor: NodeId(1), others: Vec::new() }).unwrap();
         rig.open_session();
         assert_eq!([mount, running].map(|from| reclaim(&mut rig, from, inode, lock)), [LOST, LOST]);
 
@@ -299,7 +299,7 @@ mod tests {
         expire(&mut rig, newer);
         expire(&mut rig, older);
         let others: Vec<_> = (1..SESSIONS_MAX).map(|_| mount_with_numbers(&mut rig).0).collect();
-        rig.apply(Body::ExpireSessions { sessions: others }).unwrap();
+        rig.apply(Command::ExpireSessions { sessions: others }).unwrap();
         rig.open_session();
         assert_eq!([newer, older].map(|from| reclaim(&mut rig, from, inode, shared)), [LOST, None]);
     }
@@ -311,8 +311,8 @@ mod tests {
         expire(&mut rig, from);
         let mut keeps = |name: &str, offset: u64| {
             let (inode, op) = (InodeId(first.0 + offset), masked_mkdir(name));
-            let (qualifier, body) = (Qualifier::Numbered { from, inode }, Box::new(rig.client(op, Vec::new())));
-            rig.apply(Body::Qualified { qualifier, body }).unwrap();
+            let (qualifier, command) = (Qualifier::Numbered { from, inode }, Box::new(rig.client(op, Vec::new())));
+            rig.apply(Command::Qualified { qualifier, command }).unwrap();
             rig.lookup(InodeId::ROOT, name).unwrap().inode == inode
         };
         let kept = [keeps("a", 1), keeps("b", 1), keeps("c", 0), keeps("d", 3), keeps("e", 4)];

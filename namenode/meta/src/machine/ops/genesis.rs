@@ -58,12 +58,12 @@ pub(crate) fn rotate_key(tx: &mut Tx<'_>, key: &CapabilityKey) -> Result<Reply, 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::command::Body;
+    use crate::machine::command::Command;
     use crate::testing::{Rig, kind_of};
 
-    fn genesis(default_replication: u8, min_copies: u8) -> Body {
+    fn genesis(default_replication: u8, min_copies: u8) -> Command {
         let key = CapabilityKey { number: 1, secret: [9; 32] };
-        Body::Genesis { cluster: ClusterId([1; 16]), default_replication, min_copies, lease_ms: 10_000, key }
+        Command::Genesis { cluster: ClusterId([1; 16]), default_replication, min_copies, lease_ms: 10_000, key }
     }
 
     #[test]
@@ -88,10 +88,10 @@ mod tests {
     #[test]
     fn nothing_works_before_genesis() {
         let mut rig = Rig::empty();
-        let open = Body::OpenSession { description: String::new(), holder: dfs_proto::NodeId(1) };
+        let open = Command::OpenSession { description: String::new(), holder: dfs_proto::NodeId(1) };
         assert_eq!(kind_of(rig.apply(open)), Some(ErrorKind::Unavailable));
         let key = CapabilityKey { number: 1, secret: [9; 32] };
-        assert_eq!(kind_of(rig.apply(Body::RotateKey { key })), Some(ErrorKind::Unavailable));
+        assert_eq!(kind_of(rig.apply(Command::RotateKey { key })), Some(ErrorKind::Unavailable));
     }
 
     #[test]
@@ -99,11 +99,11 @@ mod tests {
         let mut rig = Rig::new();
         let first = rig.keys().last().unwrap().number;
         for number in [first + 1, first + 2] {
-            rig.apply(Body::RotateKey { key: CapabilityKey { number, secret: [3; 32] } }).unwrap();
+            rig.apply(Command::RotateKey { key: CapabilityKey { number, secret: [3; 32] } }).unwrap();
         }
         let numbers: Vec<_> = rig.keys().iter().map(|key| key.number).collect();
         assert_eq!(numbers, [first + 1, first + 2]);
-        let stale = Body::RotateKey { key: CapabilityKey { number: first, secret: [3; 32] } };
+        let stale = Command::RotateKey { key: CapabilityKey { number: first, secret: [3; 32] } };
         assert_eq!(kind_of(rig.apply(stale)), Some(ErrorKind::InvalidArgument));
     }
 }

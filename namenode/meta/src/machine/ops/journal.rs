@@ -1,6 +1,6 @@
 //! File delegations and their journals: a session gets one, and the journal of an ended session becomes part of the file.
 
-use dfs_proto::limits::NOTED_RANGES_MAX;
+use dfs_proto::limits::JOURNAL_RANGES_MAX;
 use dfs_proto::msg::meta::OpReply;
 use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::{Caller, ChunkId, ErrorKind, Extent, InodeId, NodeId, SessionId, Timestamp};
@@ -100,9 +100,9 @@ impl RollForward<'_> {
             return Err(refuse(ErrorKind::Stale, format!("chunk {chunk} is not the journal of inode {inode}")));
         };
         if rows::session(tx.view(), session)?.is_some() {
-            return Err(refuse(ErrorKind::Private, format!("session {session} has not ended")));
+            return Err(refuse(ErrorKind::Delegated, format!("session {session} has not ended")));
         }
-        if extents.len() > 4 * NOTED_RANGES_MAX || extents.iter().any(|extent| extent.chunk != chunk) {
+        if extents.len() > 4 * JOURNAL_RANGES_MAX || extents.iter().any(|extent| extent.chunk != chunk) {
             return Err(refuse(ErrorKind::Malformed, "too many extents, or an extent outside the journal"));
         }
         let open = rows::chunk(tx.view(), chunk)?.filter(|row| row.state == ChunkState::Open { session });

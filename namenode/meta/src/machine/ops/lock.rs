@@ -13,7 +13,7 @@ use crate::machine::command::Event;
 use crate::machine::ops::expired;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::usage::shifted;
-use crate::machine::{past, tree};
+use crate::machine::{pre_images, tree};
 use crate::state::locks::{self, Change, Held};
 use crate::state::rows::{self, ALL_INODES, FencingRow, LockRow, SessionLocksRow};
 use crate::state::view::{Fault, View};
@@ -67,7 +67,7 @@ pub(crate) fn advance_fencing(tx: &mut Tx<'_>, by: u64) -> Result<u64, Fault> {
 
 /// An inode in a snapshot can be locked too, because programs that only read take locks.
 pub(crate) fn require_there(view: &dyn View, inode: InodeId) -> Result<(), Failure> {
-    past::within(view, inode, |view, inode| tree::live_inode(view, inode).map(|_| ()))
+    pre_images::within(view, inode, |view, inode| tree::live_inode(view, inode).map(|_| ()))
 }
 
 /// Delegates the locks of a file to a session. Its existing locks are deleted, because it knows them and sends them

@@ -30,7 +30,7 @@ pub(crate) struct Make<'a> {
     pub open: Option<(bool, bool)>,
     pub replication: Option<u8>,
     /// A new directory is delegated to this session.
-    pub private: bool,
+    pub delegated: bool,
 }
 
 impl Make<'_> {
@@ -62,13 +62,13 @@ impl Make<'_> {
     }
 
     fn new_inode(&self, tx: &mut Tx<'_>, client: &Client<'_>, directory: &InodeRow) -> Result<OpReply, Failure> {
-        let Make { parent, node, mode, umask, replication, private, .. } = *self;
+        let Make { parent, node, mode, umask, replication, delegated, .. } = *self;
         let (inode, row) =
-            NewInode { parent, node, mode, umask, replication, private }.allocate(tx, client, directory)?;
+            NewInode { parent, node, mode, umask, replication, delegated }.allocate(tx, client, directory)?;
         tx.put(InodeRow::key(inode), &row)?;
         tree::insert(tx, self.parent, self.name, inode, row.kind(), client.now)?;
         // The leader must find the directory if it leaves the key's scope.
-        if row.private().is_some()
+        if row.delegated_to().is_some()
             && Guard::of_session(tx, client.session)?.is_some_and(|guard| guard.is_confined())
             && rules::hold(tx.view(), 6)?
         {
@@ -93,12 +93,12 @@ pub(crate) struct NewInode<'a> {
     mode: u16,
     umask: u16,
     replication: Option<u8>,
-    private: bool,
+    delegated: bool,
 }
 
 impl NewInode<'_> {
     pub fn file(parent: InodeId, NewFile { mode, umask, replication }: NewFile) -> NewInode<'static> {
-        NewInode { parent, node: &NewNode::File, mode, umask, replication, private: false }
+        NewInode { parent, node: &NewNode::File, mode, umask, replication, delegated: false }
     }
 
     /// Checks that the client may add to `directory`, and numbers and counts the inode. The caller stores its row.
@@ -156,7 +156,7 @@ impl NewInode<'_> {
             _ => counts.symlinks_and_specials += 1,
         }
         self.settle_rights(tx, directory, inode, &mut row)?;
-        if tx.governed {
+        if tx.has_domains {
             tx.pending.push(Pending::Created { inode, parent: self.parent });
         }
         Ok((inode, row))
@@ -184,7 +184,8 @@ impl NewInode<'_> {
     fn content(&self, tx: &Tx<'_>, client: &Client<'_>) -> Result<Content, Failure> {
         Ok(match self.node {
             NewNode::File => {
-                let inherited = if tx.governed { domain::policy_of(tx.view(), self.parent)?.replication } else { None };
+                let inherited =
+                    if tx.has_domains { domain::policy_of(tx.view(), self.parent)?.replication } else { None };
                 let replication = self.replication.or(inherited).unwrap_or(tx.config()?.default_replication);
                 if replication == 0 || replication > REPLICATION_MAX {
                     let message = format!("replication must be between 1 and {REPLICATION_MAX}, not {replication}");
@@ -195,7 +196,7 @@ impl NewInode<'_> {
             NewNode::Directory => Content::Directory {
                 parent: self.parent,
                 next_cookie: FIRST_COOKIE,
-                private: self.private.then_some(client.session),
+                delegated_to: self.delegated.then_some(client.session),
             },
             NewNode::Symlink(target) if target.is_empty() => {
                 return Err(refuse(ErrorKind::NotFound, "the symlink's target is empty"));
@@ -226,7 +227,7 @@ mod tests {
     use dfs_proto::msg::meta::Op;
 
     use super::*;
-    use crate::machine::command::Body;
+    use crate::machine::command::Command;
     use crate::testing::{Rig, kind_of, mkdir, name};
 
     fn make(parent: InodeId, text: &str, node: NewNode, mode: u16) -> Op {
@@ -357,10 +358,10 @@ mod tests {
                 exclusive: true,
                 open: None,
                 replication: None,
-                private: false,
+                delegated: false,
             };
-            let body = Box::new(rig.client(op, Vec::new()));
-            rig.apply(Body::Qualified { qualifier, body })
+            let command = Box::new(rig.client(op, Vec::new()));
+            rig.apply(Command::Qualified { qualifier, command })
         };
         make(&mut rig, InodeId::ROOT, "dir", NewNode::Directory, 0o2777).unwrap();
         let dir = rig.lookup(InodeId::ROOT, "dir").unwrap().inode;

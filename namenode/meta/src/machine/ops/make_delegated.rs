@@ -30,7 +30,7 @@ pub(crate) fn apply(
     let committed = commit::apply(tx, &writer, &earlier.chunks, &earlier.files, &earlier.hashes)?;
     delegate::give_back(tx, client, &earlier.returned)?;
     let (node, open) = (&NewNode::File, Some((read, true)));
-    let make = Make { parent, name, node, mode, umask, exclusive: true, open, replication, private: false };
+    let make = Make { parent, name, node, mode, umask, exclusive: true, open, replication, delegated: false };
     let (OpReply::Made { attr, grant: Some(grant), .. }, OpReply::Committed { files }) =
         (make.apply(tx, client)?, committed)
     else {

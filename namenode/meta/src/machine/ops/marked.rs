@@ -67,12 +67,12 @@ mod tests {
     use dfs_proto::msg::meta::NewNode;
 
     use super::*;
-    use crate::machine::command::{Body, Outcome};
+    use crate::machine::command::{Command, Outcome};
     use crate::testing::{Rig, kind_of, name, xattr_name};
 
     fn send(rig: &mut Rig, op: Op, qualifier: Qualifier) -> Outcome {
-        let body = Box::new(rig.client(op, Vec::new()));
-        rig.apply(Body::Qualified { qualifier, body })
+        let command = Box::new(rig.client(op, Vec::new()));
+        rig.apply(Command::Qualified { qualifier, command })
     }
 
     fn make_path(rig: &mut Rig, parent: InodeId, path: &[&str], mode: u16, attribute: &str) -> Outcome {
@@ -85,7 +85,7 @@ mod tests {
             exclusive: true,
             open: None,
             replication: None,
-            private: false,
+            delegated: false,
         };
         let (below, value) = (path[1..].iter().copied().map(name).collect(), XattrValue::new(*b"mark").unwrap());
         send(rig, op, Qualifier::Marked { below, name: xattr_name(attribute), value })

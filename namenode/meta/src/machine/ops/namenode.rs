@@ -43,11 +43,11 @@ pub(crate) fn retire(tx: &mut Tx<'_>, node: NodeId) -> Result<Reply, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::command::Body;
+    use crate::machine::command::Command;
     use crate::testing::{Rig, kind_of};
 
-    fn admit(node: u64, disk: u64) -> Body {
-        Body::AdmitNamenode { node: NodeId(node), disk }
+    fn admit(node: u64, disk: u64) -> Command {
+        Command::AdmitNamenode { node: NodeId(node), disk }
     }
 
     #[test]
@@ -56,10 +56,10 @@ mod tests {
         rig.apply(admit(4, 7)).unwrap();
         rig.apply(admit(4, 7)).unwrap();
         assert_eq!(kind_of(rig.apply(admit(4, 8))), Some(ErrorKind::InvalidArgument));
-        rig.apply(Body::RetireNamenode { node: NodeId(4) }).unwrap();
+        rig.apply(Command::RetireNamenode { node: NodeId(4) }).unwrap();
         assert_eq!(kind_of(rig.apply(admit(4, 7))), Some(ErrorKind::InvalidArgument));
         // A namenode that was removed before its disk was recorded.
-        rig.apply(Body::RetireNamenode { node: NodeId(2) }).unwrap();
+        rig.apply(Command::RetireNamenode { node: NodeId(2) }).unwrap();
         assert_eq!(kind_of(rig.apply(admit(2, 0))), Some(ErrorKind::InvalidArgument));
         let NamenodeIds(ids) = rows::namenode_ids(&rig.state).unwrap();
         assert_eq!(ids.iter().map(|row| (row.node.0, row.retired)).collect::<Vec<_>>(), [(2, true), (4, true)]);

@@ -78,7 +78,7 @@ pub(crate) fn let_go(tx: &mut Tx<'_>, inode: InodeId, row: InodeRow) -> Result<(
     take_apart(tx, inode, InodeRow { orphan: Some(RECLAIM_QUEUE), ..row }, AT_ONCE_MAX + 1).map(|_| ())
 }
 
-/// Queues the inode for `Body::Reclaim`. No client can name it from now on.
+/// Queues the inode for `Command::Reclaim`. No client can name it from now on.
 pub(crate) fn queue(tx: &mut Tx<'_>, inode: InodeId, row: InodeRow) -> Result<(), Fault> {
     lock::forget_inode(tx, inode)?;
     tx.put(InodeRow::key(inode), &InodeRow { orphan: Some(RECLAIM_QUEUE), ..row })?;
@@ -128,7 +128,7 @@ fn uncount(tx: &mut Tx<'_>, kind: FileKind) -> Result<(), Fault> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::command::Body;
+    use crate::machine::command::Command;
     use crate::testing::Rig;
 
     #[test]
@@ -138,12 +138,12 @@ mod tests {
         let bytes = rig.totals().counts.mapped_bytes;
         rig.unlink(InodeId::ROOT, "big", None).unwrap();
 
-        rig.apply(Body::Reclaim { inodes: vec![file], extents_max: 40 }).unwrap();
+        rig.apply(Command::Reclaim { inodes: vec![file], extents_max: 40 }).unwrap();
         assert_eq!(rig.totals().counts.mapped_bytes, bytes * 60 / 100);
-        rig.apply(Body::Reclaim { inodes: vec![file], extents_max: 60 }).unwrap();
+        rig.apply(Command::Reclaim { inodes: vec![file], extents_max: 60 }).unwrap();
         // The command reached its limit, so it could not tell that these sixty were the last.
         assert_eq!((rig.totals().counts.mapped_bytes, rig.totals().counts.files), (0, 1));
-        rig.apply(Body::Reclaim { inodes: vec![file], extents_max: 40 }).unwrap();
+        rig.apply(Command::Reclaim { inodes: vec![file], extents_max: 40 }).unwrap();
         assert_eq!((rig.totals().counts.files, rig.totals().counts.chunks), (0, 0));
         assert!(rows::orphans(&rig.state, RECLAIM_QUEUE, 9).unwrap().is_empty());
     }
@@ -155,9 +155,9 @@ mod tests {
         for name in ["a", "b"] {
             rig.unlink(InodeId::ROOT, name, None).unwrap();
         }
-        rig.apply(Body::Reclaim { inodes: files.clone(), extents_max: 100 }).unwrap();
+        rig.apply(Command::Reclaim { inodes: files.clone(), extents_max: 100 }).unwrap();
         assert_eq!(rows::orphans(&rig.state, RECLAIM_QUEUE, 9).unwrap(), [files[1]]);
-        rig.apply(Body::Reclaim { inodes: files, extents_max: 100 }).unwrap();
+        rig.apply(Command::Reclaim { inodes: files, extents_max: 100 }).unwrap();
         assert_eq!(rig.totals().counts.files, 0);
     }
 
@@ -173,12 +173,12 @@ mod tests {
         rig.unlink(InodeId::ROOT, "few", None).unwrap();
         rig.unlink(InodeId::ROOT, "many", None).unwrap();
         assert_eq!(rows::orphans(&rig.state, RECLAIM_QUEUE, 9).unwrap(), [many]);
-        rig.apply(Body::Reclaim { inodes: vec![many], extents_max: 80 }).unwrap();
+        rig.apply(Command::Reclaim { inodes: vec![many], extents_max: 80 }).unwrap();
         assert_eq!(
             xattrs::first_names(&rig.state, many, &rows::inode(&rig.state, many).unwrap().unwrap(), 99).unwrap().len(),
             20
         );
-        rig.apply(Body::Reclaim { inodes: vec![many], extents_max: 80 }).unwrap();
+        rig.apply(Command::Reclaim { inodes: vec![many], extents_max: 80 }).unwrap();
         assert_eq!(rig.totals().counts.files, 0);
         let mut left = 0;
         rows::scan_all::<rows::XattrRow>(&rig.state, &mut |_, _| left += 1).unwrap();
@@ -192,7 +192,7 @@ mod tests {
         let held = rig.write_new(InodeId::ROOT, "held", 10);
         rig.unlink(InodeId::ROOT, "held", Some(held)).unwrap();
         let before = rig.state.clone();
-        rig.apply(Body::Reclaim { inodes: vec![named, held, InodeId(99)], extents_max: 1000 }).unwrap();
+        rig.apply(Command::Reclaim { inodes: vec![named, held, InodeId(99)], extents_max: 1000 }).unwrap();
         assert_eq!(rig.state, before);
     }
 }

@@ -84,20 +84,20 @@ mod tests {
     use dfs_proto::InodeId;
 
     use super::*;
-    use crate::machine::command::Body;
+    use crate::machine::command::Command;
     use crate::testing::Rig;
 
     #[test]
     fn nothing_that_the_others_may_have_given_out_is_given_out_again() {
         let mut rig = Rig::new();
-        rig.apply(Body::AdmitNamenode { node: NodeId(1), disk: 7 }).unwrap();
-        rig.apply(Body::AdmitNamenode { node: NodeId(2), disk: 8 }).unwrap();
+        rig.apply(Command::AdmitNamenode { node: NodeId(1), disk: 7 }).unwrap();
+        rig.apply(Command::AdmitNamenode { node: NodeId(2), disk: 8 }).unwrap();
         let file = rig.create(InodeId::ROOT, "a").inode;
         let chunk = rig.allocate(1)[0];
         rig.commit_at(file, chunk, 0, 500, false).unwrap();
         let before = rows::totals(&rig.state).unwrap();
 
-        rig.apply(Body::Recover { survivor: NodeId(1), others: vec![NodeId(2), NodeId(3)] }).unwrap();
+        rig.apply(Command::Recover { survivor: NodeId(1), others: vec![NodeId(2), NodeId(3)] }).unwrap();
 
         let NamenodeIds(ids) = rows::namenode_ids(&rig.state).unwrap();
         let retired: Vec<_> = ids.iter().map(|row| (row.node.0, row.retired)).collect();

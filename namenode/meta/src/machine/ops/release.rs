@@ -52,7 +52,7 @@ mod tests {
     use dfs_proto::msg::meta::Op;
 
     use super::*;
-    use crate::machine::command::Body;
+    use crate::machine::command::Command;
     use crate::state::rows::{self, RECLAIM_QUEUE, UNDECIDED};
     use crate::testing::{Rig, kind_of, name};
     use dfs_proto::SessionId;
@@ -60,14 +60,14 @@ mod tests {
     /// Unlinks a name as the leader does.
     fn remove(rig: &mut Rig, text: &str, expected: InodeId, holders: &[SessionId], undecided: bool) {
         let op = Op::Unlink { parent: InodeId::ROOT, name: name(text), hold: None };
-        let Body::Client { id, acked_below, caller, op, .. } = rig.client(op, Vec::new()) else { panic!() };
+        let Command::Client { id, acked_below, caller, op, .. } = rig.client(op, Vec::new()) else { panic!() };
         let (expected, holders) = (Some(expected), holders.to_vec());
-        rig.apply(Body::Removal { id, acked_below, caller, op, expected, holders, undecided }).unwrap();
+        rig.apply(Command::Removal { id, acked_below, caller, op, expected, holders, undecided }).unwrap();
     }
 
     fn change(rig: &mut Rig, inode: InodeId, leave: &[SessionId], join: &[SessionId]) {
         let change = HolderChange { inode, leave: leave.to_vec(), join: join.to_vec() };
-        rig.apply(Body::Holders { changes: vec![change] }).unwrap();
+        rig.apply(Command::Holders { changes: vec![change] }).unwrap();
     }
 
     #[test]
@@ -88,7 +88,7 @@ mod tests {
             rig.session = second;
             match in_order {
                 true => rig.release(file),
-                false => rig.apply(Body::ExpireSessions { sessions: vec![second] }).map(|_| ()).unwrap(),
+                false => rig.apply(Command::ExpireSessions { sessions: vec![second] }).map(|_| ()).unwrap(),
             }
             assert_eq!(kind_of(rig.try_attr(file)), Some(ErrorKind::Stale));
         }

@@ -8,10 +8,10 @@ use dfs_proto::{ErrorKind, FileKind, InodeId, Name, Timestamp};
 
 use crate::machine::apply::{Client, Knowledge};
 use crate::machine::command::{Pruned, Reply};
+use crate::machine::delegated::{self, Touched};
 use crate::machine::history::{snapshottable, tombstones};
 use crate::machine::ops::{rmdir, trash, unlink};
 use crate::machine::permission::{self, EXECUTE, READ};
-use crate::machine::private::{self, Touched};
 use crate::machine::removal::{self, STEP_MAX};
 use crate::machine::scope::Guard;
 use crate::machine::tx::{Failure, Tx, refuse};
@@ -127,7 +127,7 @@ fn remove(tx: &mut Tx<'_>, now: Timestamp, removal: &RemovalRow, pruned: &Pruned
     let entry = rows::dentry(tx.view(), parent, name)?;
     let Some(entry) = entry.filter(|entry| entry.inode == pruned.inode) else { return Ok(false) };
     let touched = Touched { names: vec![(parent, name)], ..Touched::default() };
-    if !private::in_the_way(tx.view(), RECLAIM_QUEUE, &touched)?.is_empty() {
+    if !delegated::in_the_way(tx.view(), RECLAIM_QUEUE, &touched)?.is_empty() {
         return Ok(false);
     }
     if entry.kind != FileKind::Directory {
@@ -182,7 +182,7 @@ fn reattach(tx: &mut Tx<'_>, now: Timestamp, top: InodeId, removal: &RemovalRow)
         if can_take(tx, removal.key_root, top)? { removal.key_root } else { InodeId::ROOT }
     };
     if is_delegated(tx, parent)? || is_delegated(tx, top)? {
-        return Err(refuse(ErrorKind::Private, format!("directory {parent} or {top} is delegated")));
+        return Err(refuse(ErrorKind::Delegated, format!("directory {parent} or {top} is delegated")));
     }
     let original = (parent == removal.parent).then(|| removal.name.clone());
     let fallback = Name::new(format!("not-removed.{top}.{}", now.as_millis())).ok();
@@ -215,7 +215,7 @@ fn end(tx: &mut Tx<'_>, top: InodeId) -> Result<(), Fault> {
 
 fn is_delegated(tx: &Tx<'_>, directory: InodeId) -> Result<bool, Fault> {
     let touched = Touched { inodes: vec![directory], ..Touched::default() };
-    Ok(!private::in_the_way(tx.view(), RECLAIM_QUEUE, &touched)?.is_empty())
+    Ok(!delegated::in_the_way(tx.view(), RECLAIM_QUEUE, &touched)?.is_empty())
 }
 
 fn set_parent(tx: &mut Tx<'_>, directory: InodeId, mut row: InodeRow, to: InodeId) -> Result<(), Fault> {

@@ -233,7 +233,7 @@ mod tests {
     use dfs_proto::msg::meta::Op;
 
     use super::*;
-    use crate::machine::command::{Body, Outcome};
+    use crate::machine::command::{Command, Outcome};
     use crate::state::rows::{Row, RulesRow};
     use crate::state::view::Change;
     use crate::testing::{Rig, kind_of, name};
@@ -270,14 +270,14 @@ mod tests {
 
     /// A rename from `a` to `b` with the qualifier.
     fn rename_over(rig: &mut Rig, parent: InodeId, expected: Option<FilePermissions>, keeps_young: bool) -> Outcome {
-        let body = Box::new(rig.client(replace((parent, "a"), (parent, "b")), Vec::new()));
-        rig.apply(Body::Qualified { qualifier: Qualifier::Replace { expected, keeps_young }, body })
+        let command = Box::new(rig.client(replace((parent, "a"), (parent, "b")), Vec::new()));
+        rig.apply(Command::Qualified { qualifier: Qualifier::Replace { expected, keeps_young }, command })
     }
 
     #[test]
     fn a_qualified_rename_compares_the_permissions_and_the_trash_keeps_the_old_file() {
         let mut rig = Rig::new();
-        rig.apply(Body::SetTrash(Trash { keep_s: 1000, min_age_s: 100 })).unwrap();
+        rig.apply(Command::SetTrash(Trash { keep_s: 1000, min_age_s: 100 })).unwrap();
         let dir = rig.mkdir(ROOT, "d").inode;
         let (new, old) = (rig.write_new(dir, "a", 10), rig.write_new(dir, "b", 20));
         rig.snapshot_root("before");
@@ -419,7 +419,7 @@ mod tests {
         let places = [cookie(&rig, "a"), cookie(&rig, "b")];
         rig.op(replace((ROOT, "b"), (ROOT, "a"))).unwrap();
         assert_eq!(cookie(&rig, "a"), places[1]);
-        rig.apply(Body::SetRules(rules::NEWEST)).unwrap();
+        rig.apply(Command::SetRules(rules::NEWEST)).unwrap();
         rig.create(ROOT, "c");
         rig.op(replace((ROOT, "c"), (ROOT, "a"))).unwrap();
         assert_eq!(cookie(&rig, "a"), places[1]);

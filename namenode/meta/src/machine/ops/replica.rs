@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use dfs_proto::msg::admin::Duty;
+use dfs_proto::msg::admin::AdminState;
 use dfs_proto::{ChunkId, Epoch, ErrorKind, NodeId};
 
 use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{admin_state, chunks, classes};
-use crate::state::rows::{self, ChunkRow, DutyRow};
+use crate::state::rows::{self, AdminStateRow, ChunkRow};
 
 /// Adds a copy on `node` that was verified against `epoch` and `len`, if the chunk still has those.
 pub(crate) fn add(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, len: u32, node: NodeId) -> Result<Reply, Failure> {
@@ -24,16 +24,16 @@ pub(crate) fn add(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, len: u32, node:
         return Err(refuse(ErrorKind::InvalidArgument, format!("node {node} is not registered")));
     }
     // A copy may have been ordered before the datanode began to leave. It would only have to be copied again.
-    let duty = rows::duty(tx.view(), node)?;
-    if admin_state::leaves(&duty) && !row.replicas.contains(&node) {
+    let admin_state = rows::admin_state(tx.view(), node)?;
+    if admin_state::leaves(&admin_state) && !row.replicas.contains(&node) {
         // After a restore the admin state is that of the backup, and the datanode may have returned to service since.
         if rows::safe_mode(tx.view())?.is_none() || !crate::machine::rules::hold(tx.view(), 6)? {
             let message = format!("node {node} is leaving the cluster and accepts no replicas");
             return Err(refuse(ErrorKind::NotPermitted, message));
         }
-        if let Duty::Decommissioned { since } = duty {
-            let duty = Duty::Decommissioning { since, chunks: 1, bytes: len.into() };
-            tx.put(DutyRow::key(node), &DutyRow { duty })?;
+        if let AdminState::Decommissioned { since } = admin_state {
+            let admin_state = AdminState::Decommissioning { since, chunks: 1, bytes: len.into() };
+            tx.put(AdminStateRow::key(node), &AdminStateRow { admin_state })?;
         }
     }
     if !row.replicas.contains(&node) {
@@ -103,7 +103,7 @@ mod tests {
     use dfs_proto::chunk::{digest_shard, replica_digest};
 
     use super::*;
-    use crate::machine::command::{Body, Event};
+    use crate::machine::command::{Command, Event};
     use crate::testing::{Rig, kind_of};
 
     fn sealed(rig: &mut Rig) -> (ChunkId, ChunkRow) {
@@ -119,14 +119,14 @@ mod tests {
         let (chunk, row) = sealed(&mut rig);
         assert!(rows::attention(&rig.state, 9).unwrap().is_empty());
         let lost = row.replicas[0];
-        rig.apply(Body::DropReplica { chunk, epoch: row.epoch, node: lost }).unwrap();
+        rig.apply(Command::DropReplica { chunk, epoch: row.epoch, node: lost }).unwrap();
         assert_eq!(rows::attention(&rig.state, 9).unwrap(), [chunk]);
         assert!(rig.events.contains(&Event::ReplicaDropped { chunk, epoch: row.epoch, node: lost }));
         assert!(rows::node_chunks(&rig.state, lost, 9).unwrap().is_empty());
         assert_eq!(rows::node_digests(&rig.state, lost).unwrap().iter().sum::<u64>(), 0);
 
         let spare = NodeId(14);
-        rig.apply(Body::AddReplica { chunk, epoch: row.epoch, len: row.len, node: spare }).unwrap();
+        rig.apply(Command::AddReplica { chunk, epoch: row.epoch, len: row.len, node: spare }).unwrap();
         assert!(rows::attention(&rig.state, 9).unwrap().is_empty());
         assert_eq!(rows::node_chunks(&rig.state, spare, 9).unwrap(), [chunk]);
         let digests = rows::node_digests(&rig.state, spare).unwrap();
@@ -137,12 +137,12 @@ mod tests {
     fn doing_it_twice_is_doing_it_once() {
         let mut rig = Rig::new();
         let (chunk, row) = sealed(&mut rig);
-        let add = Body::AddReplica { chunk, epoch: row.epoch, len: row.len, node: NodeId(14) };
+        let add = Command::AddReplica { chunk, epoch: row.epoch, len: row.len, node: NodeId(14) };
         rig.apply(add.clone()).unwrap();
         let before = rig.state.clone();
         rig.apply(add).unwrap();
         assert_eq!(rig.state, before);
-        let drop = Body::DropReplica { chunk, epoch: row.epoch, node: NodeId(14) };
+        let drop = Command::DropReplica { chunk, epoch: row.epoch, node: NodeId(14) };
         rig.apply(drop.clone()).unwrap();
         let before = rig.state.clone();
         rig.apply(drop).unwrap();
@@ -153,14 +153,14 @@ mod tests {
     fn a_copy_of_something_else_does_not_count() {
         let mut rig = Rig::new();
         let (chunk, row) = sealed(&mut rig);
-        let add = |chunk, epoch, len, node| Body::AddReplica { chunk, epoch, len, node };
-        for (body, kind) in [
+        let add = |chunk, epoch, len, node| Command::AddReplica { chunk, epoch, len, node };
+        for (command, kind) in [
             (add(chunk, Epoch::FIRST, row.len, NodeId(14)), ErrorKind::StaleEpoch),
             (add(chunk, row.epoch, row.len - 1, NodeId(14)), ErrorKind::StaleEpoch),
             (add(ChunkId(99), row.epoch, row.len, NodeId(14)), ErrorKind::Stale),
             (add(chunk, row.epoch, row.len, NodeId(99)), ErrorKind::InvalidArgument),
         ] {
-            assert_eq!(kind_of(rig.apply(body)), Some(kind));
+            assert_eq!(kind_of(rig.apply(command)), Some(kind));
         }
         let open = rig.allocate(1)[0];
         assert_eq!(kind_of(rig.apply(add(open, Epoch::FIRST, 0, NodeId(14)))), Some(ErrorKind::StaleEpoch));
@@ -170,7 +170,8 @@ mod tests {
     fn a_chunk_whose_end_no_disk_has_ends_where_the_longest_replica_does() {
         let mut rig = Rig::new();
         let (chunk, row) = sealed(&mut rig);
-        let cut = |epoch, len, replicas: &[NodeId]| Body::CutChunk { chunk, epoch, len, replicas: replicas.to_vec() };
+        let cut =
+            |epoch, len, replicas: &[NodeId]| Command::CutChunk { chunk, epoch, len, replicas: replicas.to_vec() };
         rig.apply(cut(row.epoch, 60, &row.replicas)).unwrap();
         let after = rows::chunk(&rig.state, chunk).unwrap().unwrap();
         assert_eq!(after, ChunkRow { epoch: row.epoch.next(), len: 60, ..row.clone() });
@@ -195,20 +196,20 @@ mod tests {
         let mut rig = Rig::new();
         let (chunk, row) = sealed(&mut rig);
         let cut =
-            |chunk, epoch, len, replicas: &[NodeId]| Body::CutChunk { chunk, epoch, len, replicas: replicas.into() };
+            |chunk, epoch, len, replicas: &[NodeId]| Command::CutChunk { chunk, epoch, len, replicas: replicas.into() };
         let all = &row.replicas[..];
         let before = rig.state.clone();
-        for (body, kind) in [
+        for (command, kind) in [
             (cut(ChunkId(99), row.epoch, 60, all), ErrorKind::Stale),
             (cut(chunk, Epoch::FIRST, 60, all), ErrorKind::StaleEpoch),
             (cut(chunk, row.epoch, 100, all), ErrorKind::InvalidArgument),
             (cut(chunk, row.epoch, 60, &all[1..]), ErrorKind::StaleEpoch),
             (cut(chunk, row.epoch, 60, &[all, &[NodeId(14)]].concat()), ErrorKind::StaleEpoch),
         ] {
-            assert_eq!(kind_of(rig.apply(body)), Some(kind));
+            assert_eq!(kind_of(rig.apply(command)), Some(kind));
         }
         assert_eq!(rig.state, before);
-        rig.apply(Body::AddReplica { chunk, epoch: row.epoch, len: row.len, node: NodeId(14) }).unwrap();
+        rig.apply(Command::AddReplica { chunk, epoch: row.epoch, len: row.len, node: NodeId(14) }).unwrap();
         assert_eq!(kind_of(rig.apply(cut(chunk, row.epoch, 60, all))), Some(ErrorKind::StaleEpoch));
         let open = rig.allocate(1)[0];
         let replicas = rows::chunk(&rig.state, open).unwrap().unwrap().replicas;
@@ -220,11 +221,11 @@ mod tests {
         let mut rig = Rig::new();
         let (chunk, row) = sealed(&mut rig);
         for node in &row.replicas[1..] {
-            rig.apply(Body::DropReplica { chunk, epoch: row.epoch, node: *node }).unwrap();
+            rig.apply(Command::DropReplica { chunk, epoch: row.epoch, node: *node }).unwrap();
         }
-        let last = Body::DropReplica { chunk, epoch: row.epoch, node: row.replicas[0] };
+        let last = Command::DropReplica { chunk, epoch: row.epoch, node: row.replicas[0] };
         assert_eq!(kind_of(rig.apply(last)), Some(ErrorKind::NotPermitted));
-        let stale = Body::DropReplica { chunk, epoch: Epoch::FIRST, node: row.replicas[0] };
+        let stale = Command::DropReplica { chunk, epoch: Epoch::FIRST, node: row.replicas[0] };
         assert_eq!(kind_of(rig.apply(stale)), Some(ErrorKind::StaleEpoch));
     }
 }

@@ -21,21 +21,21 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: NodeId) -> Result<Reply, Failure> {
     }
     revoked.insert(place, client);
     tx.put(RevokedRow::key(), &RevokedRow(revoked))?;
-    secrets::note_revocation(tx, client)?;
+    secrets::record_revocation(tx, client)?;
     Ok(Reply::Done)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::command::Body;
+    use crate::machine::command::Command;
     use crate::testing::Rig;
 
     #[test]
     fn a_key_is_revoked_once_and_for_ever() {
         let mut rig = Rig::new();
         for client in [7, 5, 7, 9] {
-            rig.apply(Body::RevokeKey { client: NodeId(client) }).unwrap();
+            rig.apply(Command::RevokeKey { client: NodeId(client) }).unwrap();
         }
         assert_eq!(rows::revoked(&rig.state).unwrap(), [5, 7, 9].map(NodeId));
     }

@@ -47,7 +47,7 @@ mod tests {
     use dfs_proto::msg::rotation::{RootBundle, Validity};
 
     use super::*;
-    use crate::machine::command::Body;
+    use crate::machine::command::Command;
     use crate::testing::Rig;
 
     #[test]
@@ -61,7 +61,7 @@ mod tests {
             ((1, 2), "ab", false),
         ] {
             let row = RootsRow { span, bundle: RootBundle { pem: pem.into(), signature: Vec::new() } };
-            assert_eq!(rig.apply(Body::Rotation(RotationCommand::Roots(row))).is_ok(), is_accepted, "{pem}");
+            assert_eq!(rig.apply(Command::Rotation(RotationCommand::Roots(row))).is_ok(), is_accepted, "{pem}");
         }
     }
 
@@ -70,7 +70,7 @@ mod tests {
         let (mut rig, key) = (Rig::new(), NodeId(7));
         let publish = |issuer, end: Option<i64>, pem: &str| {
             let validity = Validity { issuer, expires: end.map(|secs| Timestamp { secs, nanos: 0 }) };
-            Body::Rotation(RotationCommand::Certificate(key, CertificateRow { validity, pem: pem.into() }))
+            Command::Rotation(RotationCommand::Certificate(key, CertificateRow { validity, pem: pem.into() }))
         };
         for (issuer, end, pem, kept) in
             [(2, None, "a", "a"), (3, Some(5), "b", "b"), (2, Some(9), "c", "b"), (3, Some(6), "d", "d")]
@@ -78,7 +78,7 @@ mod tests {
             rig.apply(publish(issuer, end, pem)).unwrap();
             assert_eq!(rotation::certificate(&rig.state, key).unwrap().unwrap().pem, kept);
         }
-        rig.apply(Body::RevokeKey { client: key }).unwrap();
+        rig.apply(Command::RevokeKey { client: key }).unwrap();
         assert_eq!(rig.apply(publish(4, None, "e")).unwrap_err().kind, ErrorKind::NotPermitted);
     }
 }

@@ -118,7 +118,7 @@ mod tests {
     use dfs_proto::{Epoch, InodeId};
 
     use super::*;
-    use crate::machine::command::Body;
+    use crate::machine::command::Command;
     use crate::state::rows::RECLAIM_QUEUE;
     use crate::testing::{Rig, kind_of};
 
@@ -129,7 +129,7 @@ mod tests {
         let chunk = rig.allocate(1)[0];
         rig.commit_at(file, chunk, 0, 500, false).unwrap();
 
-        rig.apply(Body::ExpireSessions { sessions: vec![rig.session] }).unwrap();
+        rig.apply(Command::ExpireSessions { sessions: vec![rig.session] }).unwrap();
 
         let row = rows::chunk(&rig.state, chunk).unwrap().unwrap();
         assert!(row.is_sealed());
@@ -167,9 +167,9 @@ mod tests {
     fn expiring_twice_is_expiring_once() {
         let mut rig = Rig::new();
         let mine = rig.session;
-        rig.apply(Body::ExpireSessions { sessions: vec![mine, mine, SessionId(99)] }).unwrap();
+        rig.apply(Command::ExpireSessions { sessions: vec![mine, mine, SessionId(99)] }).unwrap();
         let before = rig.state.clone();
-        rig.apply(Body::ExpireSessions { sessions: vec![mine] }).unwrap();
+        rig.apply(Command::ExpireSessions { sessions: vec![mine] }).unwrap();
         assert_eq!(rig.state, before);
     }
 
@@ -180,7 +180,7 @@ mod tests {
         rig.op(Op::CloseSession).unwrap();
         rig.open_session();
         assert!(rig.session > first);
-        let long = Body::OpenSession { description: "x".repeat(256), holder: NodeId(1) };
+        let long = Command::OpenSession { description: "x".repeat(256), holder: NodeId(1) };
         assert_eq!(kind_of(rig.apply(long)), Some(ErrorKind::InvalidArgument));
     }
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::machine::apply::Client;
 use crate::machine::command::Reply;
-use crate::machine::ops::{sequence, session};
+use crate::machine::ops::{batch, session};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows::ChunkRow;
 use crate::state::rows::session_journals::{SessionJournalRow, open_journal};
@@ -49,7 +49,7 @@ impl ReplaySession {
                 let qualifier = Some(&Qualifier::Journaled { chunk, next });
                 let client =
                     Client { session, caller: &Caller::ROOT, now: tx.now, knowledge: None, chosen: None, qualifier };
-                sequence::apply(tx, &client, &record.steps)?;
+                batch::apply(tx, &client, &record.steps)?;
             }
         }
         tx.delete(SessionJournalRow::key(session));

@@ -7,10 +7,10 @@ use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{Caller, ChunkId, ErrorKind, InodeId, SetAttr, SetTime};
 
 use crate::machine::apply::Client;
+use crate::machine::delegated::{self, Touched};
 use crate::machine::denials::Denials;
 use crate::machine::history::protection;
 use crate::machine::permission::{self, MODE_MASK, SET_GID, WRITE, without_set_id};
-use crate::machine::private::{self, Touched};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::usage::{Usage, shifted};
 use crate::machine::{chunks, grants, hashes, rules, tree, xattrs};
@@ -61,8 +61,8 @@ pub(crate) fn continue_truncation(tx: &mut Tx<'_>, inode: InodeId) -> Result<(),
         return Ok(());
     }
     let touched = Touched { inodes: vec![inode], ..Touched::default() };
-    if let Some((inode, holder)) = private::in_the_way(tx.view(), session, &touched)?.first() {
-        return Err(private::refusal(*inode, *holder));
+    if let Some((inode, holder)) = delegated::in_the_way(tx.view(), session, &touched)?.first() {
+        return Err(delegated::refusal(*inode, *holder));
     }
     let client = Client { session, caller: &Caller::ROOT, now: tx.now, knowledge: None, chosen: None, qualifier: None };
     apply(tx, &client, inode, &SetAttr { size_bytes: Some(size_bytes), ..SetAttr::default() }, true).map(drop)
@@ -293,7 +293,7 @@ pub(crate) fn retarget(tx: &mut Tx<'_>, chunk: ChunkId, wanted: u8) -> Result<()
     if target != current {
         row.target = crate::machine::stripes::set_replication(tx, chunk, target)?;
         tx.put(ChunkRow::key(chunk), &row)?;
-        chunks::note_attention(tx, chunk, &row)?;
+        chunks::record_attention(tx, chunk, &row)?;
     }
     Ok(())
 }
@@ -303,7 +303,7 @@ mod tests {
     use dfs_proto::{Attr, Timestamp, WireError};
 
     use super::*;
-    use crate::machine::command::Body;
+    use crate::machine::command::Command;
     use crate::testing::{Rig, kind_of};
 
     fn set(rig: &mut Rig, inode: InodeId, set: SetAttr) -> Result<Attr, WireError> {
@@ -460,7 +460,7 @@ mod tests {
                 set(&mut rig, file, size(bytes)).unwrap();
             }
             while !rows::truncations::truncations(&rig.state).unwrap().is_empty() {
-                rig.apply(Body::ContinueTruncation(file)).unwrap();
+                rig.apply(Command::ContinueTruncation(file)).unwrap();
             }
             assert_eq!(rig.attr(file).size_bytes, later_size.unwrap_or(5));
         }

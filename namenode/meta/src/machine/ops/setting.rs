@@ -17,7 +17,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, setting: Setting, value: u64) -> Result<Rep
         return change_default(tx, setting, value as u8);
     }
     if let (Setting::Placement, Some(rule)) = (setting, Rule::from_value(value)) {
-        crate::machine::classes::note_rule(tx, rule)?;
+        crate::machine::classes::record_rule(tx, rule)?;
     }
     if setting == Setting::ChangeFeedHours {
         crate::machine::feed::switch(tx, value > 0)?;
@@ -51,14 +51,14 @@ fn change_default(tx: &mut Tx<'_>, setting: Setting, value: u8) -> Result<Reply,
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::machine::command::Body;
+    use crate::machine::command::Command;
     use crate::state::rows;
     use crate::testing::Rig;
 
     #[test]
     fn delegations_are_off_until_they_are_set_and_an_invalid_value_changes_nothing() {
         let mut rig = Rig::new();
-        let set = |value| Body::SetSetting { setting: Setting::DirectoryDelegations, value };
+        let set = |value| Command::SetSetting { setting: Setting::DirectoryDelegations, value };
         assert!(!rows::delegations_enabled(&rig.state).unwrap());
         rig.apply(set(1)).unwrap();
         assert_eq!(rig.apply(set(2)).unwrap_err().kind, ErrorKind::InvalidArgument);
@@ -68,7 +68,7 @@ mod tests {
     #[test]
     fn the_defaults_change_for_new_files_and_new_sessions() {
         let mut rig = Rig::new();
-        let (old, set) = (rig.session, |setting, value| Body::SetSetting { setting, value });
+        let (old, set) = (rig.session, |setting, value| Command::SetSetting { setting, value });
         assert_eq!(rig.apply(set(Setting::Replication, 1)).unwrap_err().kind, ErrorKind::InvalidArgument);
         assert_eq!(rig.apply(set(Setting::MinCopies, 4)).unwrap_err().kind, ErrorKind::InvalidArgument);
         rig.apply(set(Setting::Replication, 4)).unwrap();

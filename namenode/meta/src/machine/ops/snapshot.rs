@@ -1,25 +1,25 @@
-//! Takes and removes snapshots. A snapshot is only a number and a name; `Tx::note_past` saves the pre-images of rows
+//! Takes and removes snapshots. A snapshot is only a number and a name; `Tx::record_pre_image` saves the pre-images of rows
 //! when they change.
 
 use std::collections::BTreeSet;
 
-use dfs_proto::limits::{PAST_FORGOTTEN_MAX, SNAPSHOTS_MAX};
+use dfs_proto::limits::{PRE_IMAGES_FORGOTTEN_MAX, SNAPSHOTS_MAX};
 use dfs_proto::msg::meta::Op;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name, SnapshotId, Timestamp};
 
 use crate::machine::command::Reply;
+use crate::machine::delegated::{self, Touched};
 use crate::machine::history::protection;
 use crate::machine::junctions::spans;
 use crate::machine::ops::set_attr;
-use crate::machine::past::coverage;
-use crate::machine::private::{self, Touched};
+use crate::machine::pre_images::coverage;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::usage::Usage;
-use crate::machine::{feed, past, rules, tree};
-use crate::state::rows::{self, ExtentRow, InodeRow, PastRow, SnapshotRow, SnapshotsRow};
+use crate::machine::{feed, pre_images, rules, tree};
+use crate::state::rows::{self, ExtentRow, InodeRow, PreImageRow, SnapshotRow, SnapshotsRow};
 use crate::state::view::{Fault, Table, View};
 
-/// Refused as `Private` while a file has a journal, unless `anyway` is set, because the synced writes of such a file
+/// Refused as `Delegated` while a file has a journal, unless `anyway` is set, because the synced writes of such a file
 /// are not in its rows yet.
 pub(crate) fn take(tx: &mut Tx<'_>, wanted: &SnapshotRow, anyway: bool) -> Result<Reply, Failure> {
     tx.config()?;
@@ -64,7 +64,7 @@ pub(crate) fn summary(tx: &mut Tx<'_>) -> Result<SnapshotsRow, Failure> {
 /// Refuses a new snapshot that cannot be taken now. See `take` for `anyway`.
 pub(crate) fn require_ready(tx: &mut Tx<'_>, anyway: bool) -> Result<(), Failure> {
     if let Some((inode, journal)) = rows::journals(tx.view())?.first().filter(|_| !anyway) {
-        return Err(private::refusal(*inode, journal.session));
+        return Err(delegated::refusal(*inode, journal.session));
     }
     let count = summary(tx)?.count;
     // The search for a free tag must end. With several groups, it can be limited to every second tag.
@@ -89,14 +89,14 @@ pub(crate) fn next_number(tx: &mut Tx<'_>, directory: InodeId, anyway: bool) -> 
 pub(crate) fn record(tx: &mut Tx<'_>, snapshot: SnapshotId, row: &SnapshotRow) -> Result<(), Failure> {
     let before = summary(tx)?;
     tx.put(SnapshotRow::key(snapshot), row)?;
-    past::index::snapshot_taken(tx, snapshot)?;
+    pre_images::index::snapshot_taken(tx, snapshot)?;
     Ok(note(tx, SnapshotsRow { last: snapshot, newest: snapshot, count: before.count + 1, ..before })?)
 }
 
 /// Creates the directory that lists the snapshots.
 fn begin(tx: &mut Tx<'_>, now: Timestamp) -> Result<SnapshotsRow, Failure> {
-    private::require_shared(tx.view(), InodeId::ROOT)?;
-    let name = past::directory_name()?;
+    delegated::require_undelegated(tx.view(), InodeId::ROOT)?;
+    let name = pre_images::directory_name()?;
     if rows::dentry(tx.view(), InodeId::ROOT, &name)?.is_some() {
         let message = format!("`/{name}` already exists and this feature needs the name; rename it first");
         return Err(refuse(ErrorKind::Exists, message));
@@ -142,7 +142,7 @@ pub(crate) fn release(tx: &mut Tx<'_>, snapshot: SnapshotId) -> Result<(), Failu
 /// Makes the leader examine the rows that were saved for a snapshot.
 pub(crate) fn request_sweep(tx: &mut Tx<'_>, snapshot: SnapshotId) -> Result<(), Failure> {
     let row = summary(tx)?;
-    past::index::snapshot_removed(tx, snapshot, row.removed + 1)?;
+    pre_images::index::snapshot_removed(tx, snapshot, row.removed + 1)?;
     Ok(note(tx, SnapshotsRow { removed: row.removed + 1, ..row })?)
 }
 
@@ -152,22 +152,22 @@ fn note(tx: &mut Tx<'_>, row: SnapshotsRow) -> Result<(), Fault> {
     tx.put(SnapshotsRow::key(), &row)
 }
 
-/// Deletes pre-images. `keys` are keys of `Table::Past` that no snapshot needs. `swept` is the number of removed
+/// Deletes pre-images. `keys` are keys of `Table::PreImages` that no snapshot needs. `swept` is the number of removed
 /// snapshots that are then fully cleaned up.
 pub(crate) fn forget(tx: &mut Tx<'_>, keys: &[Vec<u8>], swept: Option<u64>) -> Result<Reply, Failure> {
-    if keys.len() > PAST_FORGOTTEN_MAX {
+    if keys.len() > PRE_IMAGES_FORGOTTEN_MAX {
         return Err(refuse(ErrorKind::Malformed, "too many rows in one command"));
     }
     let (mut usage, mut chunks) = (Usage::default(), BTreeSet::new());
     for key in keys {
-        let key = PastRow::key_of(key.clone());
-        let Some(PastRow(was)) = tx.get(&key)? else { continue };
-        if let Some(was) = was.filter(|_| key.bytes().first().copied() == Table::Extents.past_code()) {
+        let key = PreImageRow::key_of(key.clone());
+        let Some(PreImageRow(was)) = tx.get(&key)? else { continue };
+        if let Some(was) = was.filter(|_| key.bytes().first().copied() == Table::Extents.pre_image_code()) {
             let was = rows::decode::<ExtentRow>(key.bytes(), &was)?;
             usage.forget(&was);
             chunks.insert(was.chunk);
         }
-        past::index::remove(tx, key.bytes())?;
+        pre_images::index::remove(tx, key.bytes())?;
         tx.delete(key);
     }
     usage.settle(tx)?;
@@ -179,7 +179,7 @@ pub(crate) fn forget(tx: &mut Tx<'_>, keys: &[Vec<u8>], swept: Option<u64>) -> R
     }
     if let (Some(swept), Some(row)) = (swept, &mut tx.snapshots) {
         row.swept = row.swept.max(swept);
-        past::index::swept(tx, swept)?;
+        pre_images::index::swept(tx, swept)?;
     }
     Ok(Reply::Done)
 }
@@ -189,7 +189,9 @@ pub(crate) fn require_present(tx: &Tx<'_>, op: &Op, touched: &Touched<'_>) -> Re
     let Some(row) = tx.snapshots else { return Ok(()) };
     // Locks change nothing, and a clone from a snapshot changes only its destination.
     let changed: &[InodeId] = match op {
-        Op::Lock { .. } | Op::LockFenced { .. } | Op::Unlock { .. } | Op::NoteReads { .. } | Op::Release { .. } => &[],
+        Op::Lock { .. } | Op::LockFenced { .. } | Op::Unlock { .. } | Op::RecordReads { .. } | Op::Release { .. } => {
+            &[]
+        }
         Op::CloneRange { inode, .. } => std::slice::from_ref(inode),
         _ => &touched.inodes,
     };

@@ -10,11 +10,11 @@ use dfs_proto::trash::records::Record;
 use dfs_proto::trash::{DIRECTORY, Removed};
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name, Timestamp};
 
-pub(crate) use self::keep::{Keeping, forget, has_kept_entries, is_old_enough, keep, note_bypassed, note_kept};
+pub(crate) use self::keep::{Keeping, forget, has_kept_entries, is_old_enough, keep, record_bypassed, record_kept};
 use crate::machine::apply::{Client, Knowledge};
 use crate::machine::command::Reply;
+use crate::machine::delegated::{self, Touched};
 use crate::machine::ops::rmdir;
-use crate::machine::private::{self, Touched};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{junctions, tree};
 use crate::state::rows::{self, Content, InodeRow, RECLAIM_QUEUE, TrashRow};
@@ -29,7 +29,7 @@ pub(crate) fn set(tx: &mut Tx<'_>, now: Timestamp, wanted: Trash) -> Result<Repl
     }
     let mut directory = directory(tx);
     if directory.is_none() && wanted.keep_s > 0 {
-        private::require_shared(tx.view(), InodeId::ROOT)?;
+        delegated::require_undelegated(tx.view(), InodeId::ROOT)?;
         let name = own_name()?;
         if rows::dentry(tx.view(), InodeId::ROOT, &name)?.is_some() {
             let message = format!("`/{name}` already exists and this feature needs the name; rename it first");
@@ -81,13 +81,13 @@ pub(crate) fn empty(tx: &mut Tx<'_>, now: Timestamp, entries: &[(InodeId, Name)]
         // Since the leader checked, the entry may have been restored, or the trash turned on again.
         let may_go = is_bin(tx, *parent, trash)? || (is_off && (*parent == trash || entry.inode == trash));
         let touched = Touched { names: vec![(*parent, name)], ..Touched::default() };
-        if !may_go || !private::in_the_way(tx.view(), client.session, &touched)?.is_empty() {
+        if !may_go || !delegated::in_the_way(tx.view(), client.session, &touched)?.is_empty() {
             continue;
         }
         // The record of a long name can outlast an entry that was moved back by hand.
         let is_entry = |removed: &Removed| !matches!(Record::parse(removed), Some((Record::Name(_), _)));
         if let Some(removed) = Removed::parse(name).filter(is_entry) {
-            keep::note_purged(tx, &removed)?;
+            keep::record_purged(tx, &removed)?;
         }
         if entry.kind != FileKind::Directory {
             tree::remove(tx, *parent, name, &entry, now)?;
@@ -166,7 +166,7 @@ mod tests {
 
     use super::*;
     use crate::inspect::purge;
-    use crate::machine::command::Body;
+    use crate::machine::command::Command;
     use crate::state::rows::UNDECIDED;
     use crate::testing::{Rig, kind_of, name};
 
@@ -174,7 +174,7 @@ mod tests {
 
     fn rig(min_age_s: u64) -> Rig {
         let mut rig = Rig::new();
-        rig.apply(Body::SetTrash(Trash { keep_s: 100, min_age_s })).unwrap();
+        rig.apply(Command::SetTrash(Trash { keep_s: 100, min_age_s })).unwrap();
         rig
     }
 
@@ -219,7 +219,7 @@ mod tests {
     fn a_file_that_a_rename_replaces_is_kept_from_rules_9() {
         for (rules, is_kept) in [(8, false), (9, true)] {
             let mut rig = Rig::under_rules(rules);
-            rig.apply(Body::SetTrash(Trash { keep_s: 100, min_age_s: 0 })).unwrap();
+            rig.apply(Command::SetTrash(Trash { keep_s: 100, min_age_s: 0 })).unwrap();
             let old = rig.write_new(ROOT, "a", 10);
             rig.write_new(ROOT, "b", 20);
             assert_eq!(removed(rig.op(rename((ROOT, name("b")), (ROOT, "a"))).unwrap()).nlink, u32::from(is_kept));
@@ -260,7 +260,7 @@ mod tests {
         rig.unlink(ROOT, "young", None).unwrap();
         assert!(lying(&rig, 0).is_empty());
         for _ in 0..10 {
-            rig.apply(Body::CheckState).unwrap();
+            rig.apply(Command::CheckState).unwrap();
         }
         rig.rmdir(ROOT, "d").unwrap();
         assert_eq!(lying(&rig, 0).len(), 1);
@@ -346,7 +346,7 @@ mod tests {
         let mut entries = vec![(dir, name("inside")), (bin, directory), (bin, file), (InodeId(999), name("x"))];
         // These are removed only together with the trash itself.
         entries.extend([(trash, name("0")), (ROOT, name(DIRECTORY)), (ROOT, name("back"))]);
-        rig.apply(Body::EmptyTrash { entries }).unwrap();
+        rig.apply(Command::EmptyTrash { entries }).unwrap();
         assert!(rig.lookup(dir, "inside").is_ok() && rig.lookup(trash, "0").is_ok());
         // The leader must still decide whether a session has the file open.
         assert_eq!(rows::orphans(&rig.state, UNDECIDED, 9).unwrap().len(), 1);
@@ -360,15 +360,15 @@ mod tests {
         assert_eq!(kind_of(rig.rmdir(ROOT, DIRECTORY)), Some(ErrorKind::NotPermitted));
         let away = rename((ROOT, name(DIRECTORY)), (ROOT, "x"));
         assert_eq!(kind_of(rig.op(away)), Some(ErrorKind::NotPermitted));
-        rig.apply(Body::SetTrash(Trash { keep_s: 0, min_age_s: 0 })).unwrap();
+        rig.apply(Command::SetTrash(Trash { keep_s: 0, min_age_s: 0 })).unwrap();
         for _ in 0..2 {
             let entries = purge::due(&rig.state, rig.now(), 0, &mut purge::Reached::default()).unwrap();
-            rig.apply(Body::EmptyTrash { entries }).unwrap();
+            rig.apply(Command::EmptyTrash { entries }).unwrap();
         }
         assert_eq!(kind_of(rig.lookup(ROOT, DIRECTORY)), Some(ErrorKind::NotFound));
         // Another entry may have taken its name by now.
         rig.mkdir(ROOT, DIRECTORY);
-        let on = Body::SetTrash(Trash { keep_s: 1, min_age_s: 0 });
+        let on = Command::SetTrash(Trash { keep_s: 1, min_age_s: 0 });
         assert_eq!(kind_of(rig.apply(on.clone())), Some(ErrorKind::Exists));
         rig.rmdir(ROOT, DIRECTORY).unwrap();
         rig.apply(on).unwrap();

@@ -8,7 +8,7 @@ use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{chunks, classes, rules, stripes};
 use crate::state::rows::{self, ChunkRow};
 
-/// `Body::WriteOff`. A chunk that extents name stays as an empty one without replicas, so reading it fails at once.
+/// `Command::WriteOff`. A chunk that extents name stays as an empty one without replicas, so reading it fails at once.
 pub(crate) fn write_off(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, replicas: &[NodeId]) -> Result<Reply, Failure> {
     if !rules::hold(tx.view(), 6)? {
         return Err(refuse(ErrorKind::NotSupported, "accepting a loss needs a finalized upgrade"));
@@ -31,7 +31,7 @@ pub(crate) fn write_off(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, replicas:
     chunks::cut(tx, chunk, epoch.next(), 0)?;
     classes::forget(tx, chunk)?;
     if let Some(row) = rows::chunk(tx.view(), chunk)? {
-        chunks::note_attention(tx, chunk, &row)?;
+        chunks::record_attention(tx, chunk, &row)?;
     }
     Ok(Reply::Done)
 }

@@ -6,7 +6,7 @@ use dfs_proto::msg::keys::{KeyInfo, Scope};
 use dfs_proto::{ErrorKind, InodeId, NodeId, SnapshotId};
 use serde::{Deserialize, Serialize};
 
-use crate::machine::command::Body;
+use crate::machine::command::Command;
 use crate::machine::ops::keys;
 use crate::machine::tx::{Failure, Tx, refuse, settle};
 use crate::state::rows::access::{AncestorsRow, CopiedSubtreeRow, PartRow, all_ancestors};
@@ -32,7 +32,7 @@ pub enum AccessCommand {
         has_all_history: bool,
     },
     Part(SnapshotId, TransactionId, PartRow),
-    /// As `Body::RegisterKey`, with the supplementary groups of the key's user.
+    /// As `Command::RegisterKey`, with the supplementary groups of the key's user.
     RegisterUserKey {
         key: KeyInfo,
         groups: Vec<u32>,
@@ -45,9 +45,9 @@ pub enum AccessCommand {
     },
 }
 
-impl From<AccessCommand> for Body {
-    fn from(command: AccessCommand) -> Body {
-        Body::Access(Box::new(command))
+impl From<AccessCommand> for Command {
+    fn from(command: AccessCommand) -> Command {
+        Command::Access(Box::new(command))
     }
 }
 

@@ -29,7 +29,7 @@ pub fn needs_ancestors(view: &dyn View, key: NodeId, access: Access<'_>) -> Resu
     }
     let (session, inodes) = match access {
         Access::Any => return Ok(true),
-        Access::Op(session, Op::Sequence { steps }) => {
+        Access::Op(session, Op::Batch { steps }) => {
             (session, steps.iter().flat_map(|step| Needs::of_op(&step.op).inodes).collect::<Vec<_>>())
         }
         Access::Op(session, op) => (session, Needs::of_op(op).inodes),

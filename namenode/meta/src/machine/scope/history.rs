@@ -12,8 +12,8 @@ use crate::machine::history::tombstones;
 use crate::machine::links::{self, is_bin};
 use crate::machine::ops::trash::restricted;
 use crate::machine::parents::DEPTH_MAX;
-use crate::machine::past::{Past, coverage};
 use crate::machine::permission::EXECUTE;
+use crate::machine::pre_images::{SnapshotView, coverage};
 use crate::machine::tx::{Failure, refuse};
 use crate::state::rows::{self, InodeRow, KeyStartRow};
 use crate::state::view::{Fault, View};
@@ -24,35 +24,40 @@ impl Guard {
         links::complete_from(view)?.ok_or_else(no_snapshots)?;
         let is_reached = match listed_directory(inode.in_snapshot(tag)) {
             Some(directory) => reaches_entries(view, self, directory)?,
-            None => self.reaches_past(view, &Past::open(view, tag)?, inode)?,
+            None => self.reaches_in_snapshot(view, &SnapshotView::open(view, tag)?, inode)?,
         };
         let text = || format!("this key has no access to inode {inode} in this snapshot");
         if is_reached { Ok(()) } else { Err(refuse(ErrorKind::AccessDenied, text())) }
     }
 
-    fn reaches_past(&self, view: &dyn View, past: &Past<'_>, inode: InodeId) -> Result<bool, Failure> {
-        if !coverage::is_partial(view, past.snapshot())? {
+    fn reaches_in_snapshot(
+        &self,
+        view: &dyn View,
+        snapshot_view: &SnapshotView<'_>,
+        inode: InodeId,
+    ) -> Result<bool, Failure> {
+        if !coverage::is_partial(view, snapshot_view.snapshot())? {
             return Err(no_snapshots());
         }
-        if past.snapshot() < KeyStartRow::of(view, self.key)?.first_snapshot {
+        if snapshot_view.snapshot() < KeyStartRow::of(view, self.key)?.first_snapshot {
             return Ok(false);
         }
-        for parent in links::parents(past, inode, NAMES_MAX)? {
-            let above = links::path(past, parent)?.unwrap_or_default();
+        for parent in links::parents(snapshot_view, inode, NAMES_MAX)? {
+            let above = links::path(snapshot_view, parent)?.unwrap_or_default();
             for at in [inode, parent].into_iter().chain(above.iter().rev().map(|(directory, _)| *directory)) {
-                if at != inode && !self.may_search(past, at)? {
+                if at != inode && !self.may_search(snapshot_view, at)? {
                     break;
                 }
                 if let Some(junction) = JunctionId::of_target(at)
-                    && rows::junctions::span(view, past.snapshot())?.is_some()
+                    && rows::junctions::span(view, snapshot_view.snapshot())?.is_some()
                 {
-                    if self.enters_part(view, past.snapshot(), junction)? {
+                    if self.enters_part(view, snapshot_view.snapshot(), junction)? {
                         return Ok(true);
                     }
                     break;
                 }
                 // The snapshot may have another root above this one.
-                if past.is_root(at)? && self.reaches_root(view, at)? {
+                if snapshot_view.is_root(at)? && self.reaches_root(view, at)? {
                     return Ok(true);
                 }
             }

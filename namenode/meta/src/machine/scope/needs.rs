@@ -54,7 +54,7 @@ impl Needs {
             | Op::SetXattr { inode, .. }
             | Op::RemoveXattr { inode, .. }
             | Op::Lease { inode, .. }
-            | Op::Passed { directory: inode, .. } => Needs::writes([*inode]),
+            | Op::Elided { directory: inode, .. } => Needs::writes([*inode]),
             Op::Open { inode, write, .. } => Needs { writes: *write, inodes: vec![*inode] },
             Op::Lock { inode, .. } | Op::LockFenced { inode, .. } => Needs::reads([*inode]),
             // These bring a grant for each file, and can name only chunks that are open for the session.
@@ -63,11 +63,11 @@ impl Needs {
             | Op::Fallocate { .. }
             | Op::CloneRange { .. }
             | Op::BeginJournal { .. }
-            | Op::NoteReads { .. } => Needs::writes([]),
+            | Op::RecordReads { .. } => Needs::writes([]),
             // Each step of a batch is checked when its turn comes.
-            Op::AllocateChunks { .. } | Op::Reserve { .. } | Op::Sequence { .. } => Needs::writes([]),
+            Op::AllocateChunks { .. } | Op::Reserve { .. } | Op::Batch { .. } => Needs::writes([]),
             // These give up what the session holds.
-            Op::Release { .. } | Op::Unlock { .. } | Op::Share { .. } | Op::Return { .. } | Op::CloseSession => {
+            Op::Release { .. } | Op::Unlock { .. } | Op::Undelegate { .. } | Op::Return { .. } | Op::CloseSession => {
                 Needs::reads([])
             }
             // `delegable` decides about each inode of the reply.
@@ -91,7 +91,7 @@ impl Needs {
             | Query::ListKeys { inode, .. }
             | Query::Lease { inode }
             | Query::Locations { inode, .. }
-            | Query::Governance { inode }
+            | Query::EffectivePolicy { inode }
             | Query::Hashes { inode } => Needs::reads([*inode]),
             Query::Open { inode, write, .. } => Needs { writes: *write, inodes: vec![*inode] },
             Query::Access { inode, mask } => Needs { writes: mask & WRITE != 0, inodes: vec![*inode] },
@@ -121,7 +121,7 @@ pub(super) fn granted_files(step: &Op) -> Option<&[FileCommit]> {
         | Op::SetXattr { .. }
         | Op::RemoveXattr { .. }
         | Op::Release { .. }
-        | Op::Passed { .. } => Some(&[]),
+        | Op::Elided { .. } => Some(&[]),
         _ => None,
     }
 }

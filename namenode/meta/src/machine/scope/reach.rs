@@ -41,7 +41,7 @@ pub(super) fn require(view: &dyn View, guard: &Guard, inode: InodeId) -> Result<
     }
     // The client acknowledges changes of a delegated inode wherever it lies, and even after removing a file's last name.
     let is_delegated = match row.content {
-        Content::Directory { private, .. } => private == Some(guard.session),
+        Content::Directory { delegated_to, .. } => delegated_to == Some(guard.session),
         _ => rows::delegation(view, inode)? == Some(guard.session) && rules::hold(view, 6)?,
     };
     let found = if is_delegated { Found::Inside } else { place(view, guard, inode, row)? };
@@ -141,7 +141,7 @@ fn step(view: &dyn View, guard: &Guard, directory: InodeId, row: Option<&InodeRo
     if let Some(row) = row {
         // The client has acknowledged changes in a delegated directory, so they must be accepted even if an ancestor
         // has been moved since. The leader then recalls the delegation.
-        if row.private() == Some(guard.session) {
+        if row.delegated_to() == Some(guard.session) {
             return Ok(Some(Found::Inside));
         }
         if !any_user_may(view, guard, directory, row, EXECUTE)? {

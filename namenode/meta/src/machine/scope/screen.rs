@@ -65,7 +65,7 @@ fn check(view: &dyn View, key: NodeId, op: &Op) -> Result<(), Failure> {
         }
         // A client of version 0.2 may have acknowledged such a step in a delegated directory, and a refusal would lose
         // its whole batch. Gateways read only the attributes of `/`, which is never delegated to a restricted key.
-        Op::Sequence { steps } => steps.iter().try_for_each(|step| match step.op {
+        Op::Batch { steps } => steps.iter().try_for_each(|step| match step.op {
             Op::SetXattr { inode: InodeId::ROOT, .. } | Op::RemoveXattr { inode: InodeId::ROOT, .. } => {
                 check(view, key, &step.op)
             }

@@ -9,7 +9,7 @@ use dfs_proto::{Access, Attr, ChunkId, Epoch, Extent, Role, SetAttr, SnapshotId,
 use super::copies::AccessCommand;
 use super::*;
 use crate::inspect::query::{self, Asker};
-use crate::machine::command::{Body, Reply};
+use crate::machine::command::{Command, Reply};
 use crate::testing::{NODES, Rig, Watched, kind_of, mkdir, name, xattr_name};
 
 const ROOT: InodeId = InodeId::ROOT;
@@ -54,8 +54,8 @@ impl Tenants {
         let extent = |file_offset, chunk_offset| Extent { file_offset, chunk, chunk_offset, len: 10 };
         rig.commit(secret, vec![extent(0, 10)], chunk, 40, false).unwrap();
         rig.commit(file, vec![extent(0, 0), extent(10, 30), extent(20, 20)], chunk, 40, true).unwrap();
-        rig.apply(Body::RegisterKey(info(scope(ours)))).unwrap();
-        let opened = rig.apply(Body::OpenSession { description: String::new(), holder: KEY });
+        rig.apply(Command::RegisterKey(info(scope(ours)))).unwrap();
+        let opened = rig.apply(Command::OpenSession { description: String::new(), holder: KEY });
         let Ok(Reply::Session(grant)) = opened else { panic!("{opened:?}") };
         Tenants { rig, session: grant.session, ours, theirs, file, secret, chunk }
     }
@@ -78,7 +78,7 @@ impl Tenants {
         let answer = query::answer(&self.rig.state, &asker, &query, &|_| dfs_proto::msg::admin::Liveness::Live);
         let answer = answer.unwrap()?;
         if let Some((directory, names)) = unindexed(&self.rig.state, KEY, &query, &answer).unwrap() {
-            self.rig.apply(Body::IndexDirectory { directory, names }).unwrap();
+            self.rig.apply(Command::IndexDirectory { directory, names }).unwrap();
             assert_eq!(unindexed(&self.rig.state, KEY, &query, &answer).unwrap(), None);
         }
         Ok(answer)
@@ -113,7 +113,7 @@ impl Tenants {
     fn batch(&mut self, steps: Vec<(Op, Option<InodeId>)>) -> Result<OpReply, WireError> {
         let at = self.rig.now();
         let steps = steps.into_iter().map(|(op, inode)| Step { at, caller: Caller::ROOT, inode, op }).collect();
-        self.op(Op::Sequence { steps })
+        self.op(Op::Batch { steps })
     }
 
     /// A commit of ten new bytes with the unsigned grant that clients put into a batch.
@@ -129,7 +129,7 @@ impl Tenants {
 
 fn make(parent: InodeId, text: &str, node: NewNode) -> Op {
     let (name, open, replication) = (name(text), None, None);
-    Op::MakeMasked { parent, name, node, mode: 0o755, umask: 0, exclusive: true, open, replication, private: true }
+    Op::MakeMasked { parent, name, node, mode: 0o755, umask: 0, exclusive: true, open, replication, delegated: true }
 }
 
 fn rename(from_parent: InodeId, from: &str, to_parent: InodeId, to: &str) -> Op {
@@ -280,7 +280,7 @@ fn an_open_file_stays_usable_after_it_and_its_directory_are_removed() {
     for keep_s in [0, 3600] {
         let mut t = Tenants::new(subtree);
         let Tenants { ours, theirs, secret, .. } = t;
-        t.rig.apply(Body::SetTrash(Trash { keep_s, min_age_s: 0 })).unwrap();
+        t.rig.apply(Command::SetTrash(Trash { keep_s, min_age_s: 0 })).unwrap();
         let (directory, file) = t.restricted(|rig| {
             let directory = rig.mkdir(ours, "scratch").inode;
             let file = rig.create(directory, "open").inode;
@@ -306,7 +306,7 @@ fn only_a_key_that_sees_the_whole_tree_reads_snapshots() {
     let read_only = |_| Scope { read_only: true, ..Scope::default() };
     for (scope, refusal) in [(subtree as fn(InodeId) -> Scope, DENIED), (user, DENIED), (read_only, None)] {
         let mut t = Tenants::new(scope);
-        t.rig.apply(Body::TakeSnapshot { name: name("s"), mark: 1, late: 0, anyway: false }).unwrap();
+        t.rig.apply(Command::TakeSnapshot { name: name("s"), mark: 1, late: 0, anyway: false }).unwrap();
         let inode = t.secret.in_snapshot(SnapshotId(1));
         assert_eq!(kind_of(t.query(Query::Open { inode, read: true, write: false })), refusal);
     }
@@ -323,8 +323,8 @@ fn a_read_only_key_changes_nothing() {
         Op::Open { inode: file, read: false, write: true },
         Op::Reserve { count: 1 },
         Op::AllocateChunks { count: 1, replication: 3, avoid: Vec::new() },
-        Op::NoteReads { reads: Vec::new() },
-        Op::Sequence { steps: vec![Step { at: t.rig.now(), caller: Caller::ROOT, inode: None, op: chmod(file) }] },
+        Op::RecordReads { reads: Vec::new() },
+        Op::Batch { steps: vec![Step { at: t.rig.now(), caller: Caller::ROOT, inode: None, op: chmod(file) }] },
     ];
     for op in refused.into_iter().chain(changes_of(file)) {
         assert_eq!(kind_of(t.op(op.clone())), Some(ErrorKind::ReadOnly), "{op:?}");
@@ -382,12 +382,12 @@ fn a_key_for_one_user_has_the_recorded_groups_and_not_the_claimed_ones() {
 fn the_groups_of_a_key_need_rules_9_and_never_change() {
     let (mut rig, key) = (Rig::under_rules(8), info(user(ROOT)));
     let earlier = KeyInfo { id: NodeId(KEY.0 + 1), ..key.clone() };
-    rig.apply(Body::RegisterKey(earlier.clone())).unwrap();
+    rig.apply(Command::RegisterKey(earlier.clone())).unwrap();
     let copy = AccessCommand::UserKey { key: key.clone(), groups: vec![70], has_all_history: true };
     assert_eq!(register_with_groups(&mut rig, key.clone(), &[70]), Some(ErrorKind::NotSupported));
     assert!(!copy.is_due(&rig.state).unwrap());
 
-    rig.apply(Body::SetRules(9)).unwrap();
+    rig.apply(Command::SetRules(9)).unwrap();
     assert!(copy.is_due(&rig.state).unwrap());
     let invalid = Some(ErrorKind::InvalidArgument);
     assert_eq!(register_with_groups(&mut rig, info(subtree(ROOT)), &[70]), invalid);
@@ -400,7 +400,7 @@ fn the_groups_of_a_key_need_rules_9_and_never_change() {
         assert_eq!(register_with_groups(&mut rig, existing, &[71]), Some(ErrorKind::Exists));
     }
     let renewal = Renewal { id: KEY, expires: Timestamp { secs: 9000, nanos: 0 }, pem: String::new() };
-    rig.apply(Body::PublishCertificate(renewal)).unwrap();
+    rig.apply(Command::PublishCertificate(renewal)).unwrap();
     assert_eq!(rows::key_groups(&rig.state, KEY).unwrap(), Some(vec![70]));
 }
 
@@ -415,7 +415,7 @@ fn every_step_of_a_batch_is_checked() {
     let link = Op::Link { inode: secret, parent: directory, name: name("link") };
     assert_eq!(kind_of(t.batch(vec![(link, None)])), DENIED);
     let open = (Op::Open { inode: secret, read: true, write: true }, None);
-    assert_eq!(t.batch(vec![open.clone()]), Ok(OpReply::Sequence { grants: Vec::new() }));
+    assert_eq!(t.batch(vec![open.clone()]), Ok(OpReply::Batch { grants: Vec::new() }));
     let commit = t.commit_step(secret);
     assert_eq!(kind_of(t.batch(vec![open, commit])), DENIED);
     assert_eq!(t.rig.extents(secret), before);
@@ -446,7 +446,7 @@ fn acknowledged_changes_are_accepted_after_an_ancestor_has_left_the_subtree() {
     t.rig.op(rename(ours, "project", theirs, "project")).unwrap();
     let commit = t.commit_step(new);
     t.batch(vec![(rename(directory, "new", directory, "final"), None), (chmod(new), None), commit]).unwrap();
-    t.op(Op::Share { inodes: vec![directory] }).unwrap();
+    t.op(Op::Undelegate { inodes: vec![directory] }).unwrap();
     assert_eq!((t.stat(directory), t.stat(new)), (DENIED, DENIED));
 }
 
@@ -473,8 +473,8 @@ fn capabilities_cover_only_the_files_own_bytes() {
 fn a_restricted_key_needs_its_record_and_cannot_change_it() {
     let mut t = Tenants::new(subtree);
     let other = NodeId(KEY.0 + 1);
-    assert_eq!(kind_of(t.rig.apply(Body::OpenSession { description: String::new(), holder: other })), DENIED);
-    t.rig.apply(Body::RegisterKey(info(subtree(t.ours)))).unwrap();
+    assert_eq!(kind_of(t.rig.apply(Command::OpenSession { description: String::new(), holder: other })), DENIED);
+    t.rig.apply(Command::RegisterKey(info(subtree(t.ours)))).unwrap();
     for (key, kind) in [
         (info(subtree(t.theirs)), ErrorKind::Exists),
         (KeyInfo { id: other, ..info(Scope::default()) }, ErrorKind::InvalidArgument),
@@ -482,7 +482,7 @@ fn a_restricted_key_needs_its_record_and_cannot_change_it() {
         (KeyInfo { id: other, role: Role::Admin, ..info(subtree(t.ours)) }, ErrorKind::InvalidArgument),
         (KeyInfo { id: other, ..info(subtree(t.file)) }, ErrorKind::NotADirectory),
     ] {
-        assert_eq!(kind_of(t.rig.apply(Body::RegisterKey(key))), Some(kind));
+        assert_eq!(kind_of(t.rig.apply(Command::RegisterKey(key))), Some(kind));
     }
 }
 
@@ -490,12 +490,12 @@ fn a_restricted_key_needs_its_record_and_cannot_change_it() {
 fn the_longest_renewal_is_kept_and_a_revoked_key_gets_none() {
     let mut t = Tenants::new(subtree);
     let renewal = |secs| Renewal { id: KEY, expires: Timestamp { secs, nanos: 0 }, pem: secs.to_string() };
-    t.rig.apply(Body::PublishCertificate(renewal(9000))).unwrap();
-    t.rig.apply(Body::PublishCertificate(renewal(8000))).unwrap();
+    t.rig.apply(Command::PublishCertificate(renewal(9000))).unwrap();
+    t.rig.apply(Command::PublishCertificate(renewal(8000))).unwrap();
     assert_eq!(rows::renewal(&t.rig.state, KEY).unwrap(), Some(renewal(9000)));
     assert_eq!(rows::key_infos(&t.rig.state, NodeId(0), 9).unwrap()[0].expires, Some(renewal(9000).expires));
-    t.rig.apply(Body::RevokeKey { client: KEY }).unwrap();
-    assert_eq!(kind_of(t.rig.apply(Body::PublishCertificate(renewal(9999)))), Some(ErrorKind::NotPermitted));
+    t.rig.apply(Command::RevokeKey { client: KEY }).unwrap();
+    assert_eq!(kind_of(t.rig.apply(Command::PublishCertificate(renewal(9999)))), Some(ErrorKind::NotPermitted));
 }
 
 #[test]
@@ -527,7 +527,7 @@ fn the_rest_of_a_removed_tree_stays_in_the_subtree_when_its_parent_is_gone() {
     t.rig.become_root();
     t.rig.rmdir(t.ours, "parent").unwrap();
     let entries = vec![crate::machine::command::Pruned { parent: top, name: name("kept"), inode: file, open: false }];
-    t.rig.apply(Body::Prune { top, entries, last: true }).unwrap();
+    t.rig.apply(Command::Prune { top, entries, last: true }).unwrap();
     assert_eq!(t.rig.parent_of(top), t.ours);
 }
 
@@ -545,7 +545,7 @@ fn secrets_are_out_of_reach_and_rules_7_open_the_attributes_of_buckets() {
 
         let screened = |op: &Op| kind_of(screen::screen(&t.rig.state, KEY, op).unwrap());
         let remove = |inode| Op::RemoveXattr { inode, name: name.clone() };
-        let batch = |op| Op::Sequence { steps: vec![Step { at: t.rig.now(), caller: Caller::ROOT, inode: None, op }] };
+        let batch = |op| Op::Batch { steps: vec![Step { at: t.rig.now(), caller: Caller::ROOT, inode: None, op }] };
         assert_eq!(screened(&remove(ROOT)), Some(ErrorKind::NotPermitted));
         assert_eq!(screened(&batch(remove(ROOT))), Some(ErrorKind::NotPermitted));
         assert_eq!(screened(&batch(remove(t.ours))), None, "a client of version 0.2 may have acknowledged it");

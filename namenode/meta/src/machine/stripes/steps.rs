@@ -22,7 +22,7 @@ use crate::state::view::{Fault, View};
 /// A stripe is dissolved once this part of its data is in deleted chunks. Less is not worth copying the rest.
 const DEAD_SHARE: u64 = 4;
 
-/// `Body::SetCoding`.
+/// `Command::SetCoding`.
 pub(crate) fn set_coding(tx: &mut Tx<'_>, list: &[ChunkId], scheme: Option<Scheme>) -> Result<Reply, Failure> {
     require_rules(tx)?;
     if list.len() > SET_CODING_MAX || scheme.is_some_and(|scheme| !scheme.is_valid()) {
@@ -48,7 +48,7 @@ pub(crate) fn set_coding(tx: &mut Tx<'_>, list: &[ChunkId], scheme: Option<Schem
     Ok(Reply::Done)
 }
 
-/// `Body::Stripe`.
+/// `Command::Stripe`.
 pub(crate) fn apply(tx: &mut Tx<'_>, command: &StripeCommand) -> Result<Reply, Failure> {
     require_rules(tx)?;
     match command {
@@ -82,9 +82,9 @@ fn begin(tx: &mut Tx<'_>, scheme: Scheme, data: &[ChunkId], homes: &[NodeId]) ->
     if !is_valid {
         return Err(refuse(ErrorKind::Malformed, format!("these chunks and datanodes do not form a {scheme} stripe")));
     }
-    let duties = rows::duties(tx.view())?;
+    let admin_states = rows::admin_states(tx.view())?;
     for node in homes {
-        if duties.contains_key(node) || rows::datanode(tx.view(), *node)?.is_none() {
+        if admin_states.contains_key(node) || rows::datanode(tx.view(), *node)?.is_none() {
             return Err(refuse(ErrorKind::Unavailable, format!("node {node} is not in service")));
         }
     }
@@ -102,7 +102,7 @@ fn begin(tx: &mut Tx<'_>, scheme: Scheme, data: &[ChunkId], homes: &[NodeId]) ->
         let chunk = tx.totals.next_chunk;
         tx.totals.next_chunk = ChunkId(chunk.0 + 1);
         tx.totals.counts.chunks += 1;
-        let (state, epoch) = (ChunkState::Gathering, Epoch::FIRST);
+        let (state, epoch) = (ChunkState::Compacting, Epoch::FIRST);
         tx.put(ChunkRow::key(chunk), &ChunkRow { state, epoch, len, live_bytes: 0, target: 1, replicas: vec![home] })?;
         tx.put(NodeChunkRow::key(home, chunk), &NodeChunkRow)?;
         crate::machine::classes::inherit(tx, members[0].chunk, chunk)?;
@@ -125,8 +125,8 @@ fn finish(tx: &mut Tx<'_>, id: ChunkId, hashes: &[u64]) -> Result<(), Failure> {
         if !row.replicas.contains(&home) {
             return Err(refuse(ErrorKind::Stale, format!("chunk {chunk} has no replica on node {home}")));
         }
-        if row.state == ChunkState::Gathering {
-            chunks::gathered(tx, chunk, row)?;
+        if row.state == ChunkState::Compacting {
+            chunks::compacted(tx, chunk, row)?;
             continue;
         }
         let coding = member_coding(tx.view(), chunk)?;
@@ -228,8 +228,8 @@ pub(crate) fn remove(tx: &mut Tx<'_>, id: ChunkId, stripe: &StripeRow) -> Result
     }
     for (chunk, need) in unneeded {
         let row = existing(tx.view(), chunk)?;
-        if row.state == ChunkState::Gathering {
-            chunks::forget_gathering(tx, chunk, &row)?;
+        if row.state == ChunkState::Compacting {
+            chunks::forget_compaction(tx, chunk, &row)?;
         } else if retention::retain_member(tx, chunk, &need)? {
             put_target(tx, chunk, row, need.replicas)?;
         } else {
@@ -443,7 +443,7 @@ fn put_target(tx: &mut Tx<'_>, chunk: ChunkId, row: ChunkRow, target: u8) -> Res
     }
     let row = ChunkRow { target, ..row };
     tx.put(ChunkRow::key(chunk), &row)?;
-    chunks::note_attention(tx, chunk, &row)
+    chunks::record_attention(tx, chunk, &row)
 }
 
 fn floor_for(wanted: Option<Scheme>) -> u8 {

@@ -45,8 +45,8 @@ impl Pair {
         second.apply(GroupsCommand::Assign(group().namenode(1)).into()).unwrap();
         let mut second = second.formed(rules::NEWEST);
         for setting in [Setting::DirectoryDelegations, Setting::PrivateHistory] {
-            first.apply(Body::SetSetting { setting, value: 1 }).unwrap();
-            second.apply(Body::SetSetting { setting, value: 1 }).unwrap();
+            first.apply(Command::SetSetting { setting, value: 1 }).unwrap();
+            second.apply(Command::SetSetting { setting, value: 1 }).unwrap();
         }
         Pair { teams: first.mkdir(ROOT, "teams").inode, first, second }
     }
@@ -76,10 +76,10 @@ impl Pair {
     }
 
     /// Returns the commands that prepare, commit and abort.
-    fn start(&mut self, change: &JunctionChange) -> Result<[Body; 3], WireError> {
+    fn start(&mut self, change: &JunctionChange) -> Result<[Command; 3], WireError> {
         let (prepare, id) = (change.plan(&self.first.state).unwrap()?, self.begin(Some(change.junction)));
         let decision = Decision::Junction { change: change.clone(), prepared: Box::new(prepare.clone()), owner: 0 };
-        Ok([Prepare(id, prepare), Commit(id, decision), Abort(id)].map(Body::from))
+        Ok([Prepare(id, prepare), Commit(id, decision), Abort(id)].map(Command::from))
     }
 
     fn run(&mut self, change: &JunctionChange) -> Result<(), WireError> {
@@ -90,7 +90,7 @@ impl Pair {
         result.map(drop)
     }
 
-    fn outcomes(&self) -> Body {
+    fn outcomes(&self) -> Command {
         Finish(Inquiry::read(&self.second.state).unwrap().answer(&self.first.state, group()).unwrap()).into()
     }
 
@@ -121,12 +121,12 @@ impl Pair {
     }
 }
 
-fn history(directory: InodeId, change: SnapshotChange) -> Body {
+fn history(directory: InodeId, change: SnapshotChange) -> Command {
     let (caller, flush) = (Caller::ROOT, Flush::default());
-    Body::ChangeSnapshot { key: HOLDER, is_admin: true, caller, directory, change, flush, call: None }
+    Command::ChangeSnapshot { key: HOLDER, is_admin: true, caller, directory, change, flush, call: None }
 }
 
-fn take(directory: InodeId, text: &str) -> Body {
+fn take(directory: InodeId, text: &str) -> Command {
     history(directory, SnapshotChange::Take { name: name(text), mark: 1 })
 }
 
@@ -150,7 +150,7 @@ fn lost_repeated_and_delayed_messages_leave_stub_and_target_in_agreement() {
             (dice >> 33) as usize % bound
         };
         // Each message says whether it goes to the first group, and which message its success allows.
-        let mut sent: Vec<(bool, Body, Option<Body>)> = vec![(false, pair.outcomes(), None)];
+        let mut sent: Vec<(bool, Command, Option<Command>)> = vec![(false, pair.outcomes(), None)];
         for _ in 0..80 {
             let has_stub = pair.first.lookup(pair.teams, "j").is_ok();
             let is_removed = matches!(pair.state(junction), None | Some(TargetState::Removed(_)));
@@ -172,9 +172,9 @@ fn lost_repeated_and_delayed_messages_leave_stub_and_target_in_agreement() {
                 }
                 kind => {
                     let age = if kind < 8 { below(sent.len()) } else { 0 };
-                    let (is_for_first, body, next) = sent[sent.len() - 1 - age].clone();
+                    let (is_for_first, command, next) = sent[sent.len() - 1 - age].clone();
                     let rig = if is_for_first { &mut pair.first } else { &mut pair.second };
-                    sent.extend(rig.apply(body).ok().and(next).map(|commit| (true, commit, None)));
+                    sent.extend(rig.apply(command).ok().and(next).map(|commit| (true, commit, None)));
                     commits += usize::from(has_stub != pair.first.lookup(pair.teams, "j").is_ok());
                 }
             }
@@ -241,7 +241,7 @@ fn a_removal_follows_the_rules_of_rmdir_and_keeps_the_target_for_the_trash() {
     let (mut pair, junction) = Pair::with_junction();
     let remove = |pair: &mut Pair| kind_of(pair.run(&pair.change(junction, Action::Remove)));
     let target = junction.target();
-    pair.second.apply(Body::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
+    pair.second.apply(Command::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
     let inner = pair.second.mkdir(target, "d").inode;
     assert_eq!(remove(&mut pair), Some(ErrorKind::NotEmpty));
     pair.second.rmdir(target, "d").unwrap();
@@ -253,8 +253,8 @@ fn a_removal_follows_the_rules_of_rmdir_and_keeps_the_target_for_the_trash() {
     }
     pair.second.set_attr(target, SetAttr { uid: Some(5), ..SetAttr::default() }).unwrap();
     pair.second.op(delegate(target)).unwrap();
-    assert_eq!(remove(&mut pair), Some(ErrorKind::Private));
-    pair.second.op(Op::Share { inodes: vec![target] }).unwrap();
+    assert_eq!(remove(&mut pair), Some(ErrorKind::Delegated));
+    pair.second.op(Op::Undelegate { inodes: vec![target] }).unwrap();
     assert_eq!(remove(&mut pair), None);
     assert_eq!(kind_of(pair.second.op(mkdir(target, "d"))), Some(ErrorKind::Stale));
     assert_eq!(kind_of(pair.second.op(delegate(target))), Some(ErrorKind::NotPermitted));
@@ -276,7 +276,7 @@ fn a_target_inherits_like_a_directory() {
         .set_xattr(directory, "system.posix_acl_default", &[vec![2, 0, 0, 0], entries.concat()].concat())
         .unwrap();
     pair.first.set_attr(directory, SetAttr { gid: Some(7), mode: Some(0o2755), ..SetAttr::default() }).unwrap();
-    pair.first.apply(Body::Domain(DomainCommand::SetPolicy { directory, policy })).unwrap();
+    pair.first.apply(Command::Domain(DomainCommand::SetPolicy { directory, policy })).unwrap();
     let change = pair.addition(directory, "j");
     pair.run(&change).unwrap();
     assert_eq!(change.place(&pair.first.state).unwrap(), None);
@@ -288,14 +288,15 @@ fn a_target_inherits_like_a_directory() {
 #[test]
 fn no_junction_comes_to_lie_below_a_quota() {
     let (mut pair, junction) = Pair::with_junction();
-    let limit =
-        |directory| Body::Domain(DomainCommand::SetQuota { directory, quota: Quota { bytes: None, files: Some(9) } });
+    let limit = |directory| {
+        Command::Domain(DomainCommand::SetQuota { directory, quota: Quota { bytes: None, files: Some(9) } })
+    };
     let limited = pair.first.mkdir(ROOT, "limited").inode;
     pair.first.mkdir(limited, "d");
     pair.first.apply(limit(limited)).unwrap();
     let refusals = [
         kind_of(pair.first.apply(limit(ROOT))),
-        kind_of(pair.first.apply(Body::OwnerQuota { directory: pair.teams, change: OwnerChange::Count })),
+        kind_of(pair.first.apply(Command::OwnerQuota { directory: pair.teams, change: OwnerChange::Count })),
         kind_of(pair.run(&pair.addition(limited, "j"))),
         kind_of(pair.first.op(rename((ROOT, "teams"), (limited, "teams"), RenameMode::Replace))),
         kind_of(pair.first.op(rename((limited, "d"), (pair.teams, "j"), RenameMode::Exchange))),
@@ -307,8 +308,8 @@ fn no_junction_comes_to_lie_below_a_quota() {
 #[test]
 fn a_change_in_either_group_during_the_pause_aborts_the_snapshot() {
     let (mut pair, _) = Pair::with_junction();
-    assert_eq!(kind_of(pair.first.apply(take(pair.teams, "alone"))), Some(ErrorKind::Private));
-    assert_eq!(kind_of(pair.first.apply(take(ROOT, "alone"))), Some(ErrorKind::Private));
+    assert_eq!(kind_of(pair.first.apply(take(pair.teams, "alone"))), Some(ErrorKind::Delegated));
+    assert_eq!(kind_of(pair.first.apply(take(ROOT, "alone"))), Some(ErrorKind::Delegated));
     assert_eq!(kind_of(pair.snapshot(|pair| _ = pair.first.create(ROOT, "f"))), Some(ErrorKind::Unavailable));
     assert_eq!(kind_of(pair.snapshot(|pair| _ = pair.second.create(ROOT, "f"))), Some(ErrorKind::Unavailable));
     assert_eq!([pair.first, pair.second].map(|rig| rows::snapshots(&rig.state).unwrap().len()), [0, 0]);
@@ -355,7 +356,7 @@ fn a_compliance_lock_keeps_the_replication_of_the_parts() {
     let change =
         ProtectionChange::Lock { snapshot, end: RetentionEnd::AfterSeconds(99), mode: Some(RetentionMode::Compliance) };
     let lock = Protect { key: HOLDER, is_admin: true, caller: Caller::ROOT, agreed: pair.first.now(), change };
-    pair.first.apply(Body::Protect(lock)).unwrap();
+    pair.first.apply(Command::Protect(lock)).unwrap();
     pair.finish();
     assert_eq!(replication_floor(&pair.second.state).unwrap(), 2);
 }
@@ -364,7 +365,7 @@ fn a_compliance_lock_keeps_the_replication_of_the_parts() {
 fn a_closed_directory_above_a_junction_protects_its_trash_and_snapshots() {
     let (mut pair, junction) = Pair::with_junction();
     let (target, mut taken) = (junction.target(), Vec::new());
-    pair.second.apply(Body::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
+    pair.second.apply(Command::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
     let file = pair.second.create(target, "f").inode;
     for (text, mode) in [("before", 0o755), ("closed", 0o750), ("after", 0o755)] {
         pair.first.chmod(pair.teams, mode).unwrap();
@@ -406,7 +407,7 @@ fn a_restored_group_0_attaches_a_target_although_its_clock_is_behind() {
 #[test]
 fn an_empty_junction_stays_as_long_as_the_trash_keeps_its_parent() {
     let (mut pair, junction) = Pair::with_junction();
-    pair.second.apply(Body::SetTrash(Trash { keep_s: 50, min_age_s: 0 })).unwrap();
+    pair.second.apply(Command::SetTrash(Trash { keep_s: 50, min_age_s: 0 })).unwrap();
     pair.run(&pair.change(junction, Action::Remove)).unwrap();
     for (seconds, stays) in [(160, true), (20, false)] {
         (0..seconds).for_each(|_| pair.finish());

@@ -34,7 +34,7 @@ pub enum ChunkState {
     Sealed,
     /// A compaction is writing the chunk from pieces of other chunks, which its [`CompactionRow`](super::CompactionRow)
     /// lists. It takes no appends, and no extent refers to it. Its length is that of the pieces from the start.
-    Gathering,
+    Compacting,
 }
 
 row!(ChunkRow in Chunks, key(chunk: ChunkId) = [chunk]);

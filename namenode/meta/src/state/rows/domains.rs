@@ -17,7 +17,7 @@ const DUE: u8 = 1;
 
 /// Exists once the cluster has had a quota or a policy.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct GovernedRow {
+pub struct QuotaDomainsRow {
     pub since: Timestamp,
     /// Sessions with lower IDs are older than this row, and learn of it when they renew their lease.
     pub first_session: SessionId,
@@ -27,7 +27,7 @@ pub struct GovernedRow {
     pub walks: u64,
 }
 
-row!(GovernedRow in Counters, key() = [b"governed"]);
+row!(QuotaDomainsRow in Counters, key() = [b"governed"]);
 
 /// What a member adds to its domain and to the domains above that.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
@@ -135,8 +135,8 @@ pub struct DueRow;
 
 row!(DueRow in Lifecycle, key(due_s: u64, chunk: ChunkId) = [DUE, due_s, chunk]);
 
-pub fn governed(view: &dyn View) -> Result<Option<GovernedRow>, Fault> {
-    get(view, &GovernedRow::key())
+pub fn quota_domains(view: &dyn View) -> Result<Option<QuotaDomainsRow>, Fault> {
+    get(view, &QuotaDomainsRow::key())
 }
 
 pub fn domain(view: &dyn View, directory: InodeId) -> Result<Option<DomainRow>, Fault> {

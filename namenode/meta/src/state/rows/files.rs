@@ -72,8 +72,8 @@ pub enum Content {
         /// The cookie of the next entry. It only increases, so no cookie is used for two entries.
         next_cookie: u64,
         /// The session to which the directory is delegated. While that session exists, it changes the directory locally
-        /// and no other may see it; see `private`.
-        private: Option<SessionId>,
+        /// and no other may see it; see `delegated_to`.
+        delegated_to: Option<SessionId>,
     },
     Symlink {
         target: Vec<u8>,
@@ -92,7 +92,7 @@ enum Stored {
     Directory { parent: InodeId, next_cookie: u64 },
     Symlink { target: Vec<u8> },
     Special { kind: FileKind, rdev: u32 },
-    PrivateDirectory { parent: InodeId, next_cookie: u64, session: SessionId },
+    DelegatedDirectory { parent: InodeId, next_cookie: u64, session: SessionId },
 }
 
 impl From<Stored> for Content {
@@ -101,11 +101,11 @@ impl From<Stored> for Content {
             Stored::File { size_bytes, mapped_bytes, replication } => {
                 Content::File { size_bytes, mapped_bytes, replication }
             }
-            Stored::Directory { parent, next_cookie } => Content::Directory { parent, next_cookie, private: None },
+            Stored::Directory { parent, next_cookie } => Content::Directory { parent, next_cookie, delegated_to: None },
             Stored::Symlink { target } => Content::Symlink { target },
             Stored::Special { kind, rdev } => Content::Special { kind, rdev },
-            Stored::PrivateDirectory { parent, next_cookie, session } => {
-                Content::Directory { parent, next_cookie, private: Some(session) }
+            Stored::DelegatedDirectory { parent, next_cookie, session } => {
+                Content::Directory { parent, next_cookie, delegated_to: Some(session) }
             }
         }
     }
@@ -117,9 +117,9 @@ impl From<Content> for Stored {
             Content::File { size_bytes, mapped_bytes, replication } => {
                 Stored::File { size_bytes, mapped_bytes, replication }
             }
-            Content::Directory { parent, next_cookie, private: None } => Stored::Directory { parent, next_cookie },
-            Content::Directory { parent, next_cookie, private: Some(session) } => {
-                Stored::PrivateDirectory { parent, next_cookie, session }
+            Content::Directory { parent, next_cookie, delegated_to: None } => Stored::Directory { parent, next_cookie },
+            Content::Directory { parent, next_cookie, delegated_to: Some(session) } => {
+                Stored::DelegatedDirectory { parent, next_cookie, session }
             }
             Content::Symlink { target } => Stored::Symlink { target },
             Content::Special { kind, rdev } => Stored::Special { kind, rdev },
@@ -153,7 +153,7 @@ impl InodeRow {
             ctime: now,
             crtime: now,
             version: 1,
-            content: Content::Directory { parent, next_cookie: FIRST_COOKIE, private: None },
+            content: Content::Directory { parent, next_cookie: FIRST_COOKIE, delegated_to: None },
             orphan: None,
             xattrs: XattrKinds::NONE,
         }
@@ -173,9 +173,9 @@ impl InodeRow {
     }
 
     /// The session to which the directory is delegated. The delegation is void if that session has ended.
-    pub fn private(&self) -> Option<SessionId> {
+    pub fn delegated_to(&self) -> Option<SessionId> {
         match self.content {
-            Content::Directory { private, .. } => private,
+            Content::Directory { delegated_to, .. } => delegated_to,
             _ => None,
         }
     }
@@ -315,7 +315,7 @@ pub fn list_names(
     prefix: &[u8],
     limit: usize,
 ) -> Result<Vec<(Name, DentryRow)>, Fault> {
-    // No name contains NUL, and the key order of `Past` relies on that.
+    // No name contains NUL, and the key order of `PreImages` relies on that.
     let after = after.split(|byte| *byte == 0).next().unwrap_or_default();
     let parent = parent.0.to_be_bytes();
     let first = [&parent[..], prefix].concat();

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use dfs_proto::{InodeId, SnapshotId};
 use serde::{Deserialize, Serialize};
 
-use super::{DirIndexRow, PastRow, number_at, pair, prefix_end, row, scan, scan_prefix};
+use super::{DirIndexRow, PreImageRow, number_at, pair, prefix_end, row, scan, scan_prefix};
 use crate::state::view::{Fault, Table, View};
 
 /// A directory and the cookie of one of its entries.
@@ -41,9 +41,9 @@ pub fn of(view: &dyn View, inode: InodeId, limit: usize) -> Result<Vec<Position>
 /// The directories in which an inode has a name now, or in which a pre-image records one.
 pub fn parents_ever(view: &dyn View, inode: InodeId) -> Result<BTreeSet<InodeId>, Fault> {
     let mut found: BTreeSet<_> = of(view, inode, usize::MAX)?.into_iter().map(|(parent, _)| parent).collect();
-    let prefix = [Table::Links.past_code().as_slice(), &inode.0.to_be_bytes()].concat();
-    super::try_scan_prefix::<PastRow>(view, &prefix, &mut |key, PastRow(row)| {
-        let parent = InodeId(number_at(Table::Past, key, prefix.len())?);
+    let prefix = [Table::Links.pre_image_code().as_slice(), &inode.0.to_be_bytes()].concat();
+    super::try_scan_prefix::<PreImageRow>(view, &prefix, &mut |key, PreImageRow(row)| {
+        let parent = InodeId(number_at(Table::PreImages, key, prefix.len())?);
         found.extend(row.map(|_| parent));
         Ok(())
     })?;

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::{Key, Row, collect_rows, get, number_at, row};
 use crate::state::view::{Fault, Table, View};
 
-/// Follows the values of `Table::past_code`.
+/// Follows the values of `Table::pre_image_code`.
 const SETTINGS_CODE: u8 = 8;
 
 /// A summary of all snapshots. The row exists from the first snapshot on.
@@ -44,34 +44,34 @@ row!(SnapshotRow in Snapshots, key(snapshot: SnapshotId) = [snapshot]);
 /// A pre-image: the value of a row when a snapshot was taken, or `None` if the row did not exist. It is written when
 /// the row first changes after the snapshot.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
-pub struct PastRow(pub Option<Vec<u8>>);
+pub struct PreImageRow(pub Option<Vec<u8>>);
 
-impl Row for PastRow {
-    const TABLE: Table = Table::Past;
+impl Row for PreImageRow {
+    const TABLE: Table = Table::PreImages;
 }
 
-impl PastRow {
+impl PreImageRow {
     /// The key consists of the table's code, the row's own key and the snapshot. Pre-images sort in the order of their
     /// rows: if one row's key is a prefix of another's, both end in names, which contain no zero byte, while every
     /// snapshot number begins with one.
-    pub fn key(table: Table, key: &[u8], snapshot: SnapshotId) -> Key<PastRow> {
-        Key::new([&[table.past_code().unwrap_or(0)], key, &snapshot.0.to_be_bytes()[..]].concat())
+    pub fn key(table: Table, key: &[u8], snapshot: SnapshotId) -> Key<PreImageRow> {
+        Key::new([&[table.pre_image_code().unwrap_or(0)], key, &snapshot.0.to_be_bytes()[..]].concat())
     }
 
     /// The key under which a directory's quota and policy are saved. Their table has no pre-images of its own.
-    pub(crate) fn settings_key(directory: InodeId, snapshot: SnapshotId) -> Key<PastRow> {
+    pub(crate) fn settings_key(directory: InodeId, snapshot: SnapshotId) -> Key<PreImageRow> {
         Key::new([&[SETTINGS_CODE][..], &super::pair(directory.0, snapshot.0)].concat())
     }
 
-    pub(crate) fn key_of(bytes: Vec<u8>) -> Key<PastRow> {
+    pub(crate) fn key_of(bytes: Vec<u8>) -> Key<PreImageRow> {
         Key::new(bytes)
     }
 
     /// Splits a key into the row's own key, without the table's code, and the snapshot.
     pub fn parts(key: &[u8]) -> Result<(&[u8], SnapshotId), Fault> {
         let split = key.len().checked_sub(8).filter(|split| *split > 0);
-        let split = split.ok_or_else(|| Fault(format!("{} key {key:02x?} is too short", Table::Past.name())))?;
-        Ok((&key[1..split], SnapshotId(number_at(Table::Past, key, split)?)))
+        let split = split.ok_or_else(|| Fault(format!("{} key {key:02x?} is too short", Table::PreImages.name())))?;
+        Ok((&key[1..split], SnapshotId(number_at(Table::PreImages, key, split)?)))
     }
 }
 

@@ -1,6 +1,6 @@
 use std::collections::BTreeSet;
 
-use dfs_meta::machine::command::{Body, Event};
+use dfs_meta::machine::command::{Command, Event};
 use dfs_meta::state::rows::{self, ChunkRow};
 use dfs_meta::state::view::{Change, Table};
 use dfs_proto::{Extent, InodeId, SetAttr};
@@ -30,7 +30,7 @@ fn follow(backlog: &mut Backlog, view: &dyn View, events: &[Event]) {
     }
 }
 
-fn next(backlog: &mut Backlog, view: &dyn View) -> Option<GatherPlan> {
+fn next(backlog: &mut Backlog, view: &dyn View) -> Option<CompactionPlan> {
     backlog.plan(view, &all_well(&BTreeSet::new()), NOW).unwrap()
 }
 
@@ -109,7 +109,7 @@ fn a_backlog_stays_within_its_limit_and_finds_the_rest_later() {
 }
 
 #[test]
-fn chunks_that_cannot_be_compacted_make_room_for_one_that_can() {
+fn chunks_that_cannot_be_compacted_make_space_for_one_that_can() {
     let mut rig = Rig::new();
     // Mostly dead, but all of them together free too little.
     let tiny = rig.write_new(ROOT, "tiny", 100);
@@ -160,9 +160,9 @@ fn a_chunk_returns_to_the_backlog_when_no_snapshot_keeps_it_any_more() {
     truncate(&mut rig, file, 100);
     follow(&mut backlog, &rig.state, &rig.events);
     assert_eq!(next(&mut backlog, &rig.state), None);
-    rig.apply(Body::RemoveSnapshot { name: name("s") }).unwrap();
-    let (keys, _) = dfs_meta::machine::past::needless(&rig.state, 99, &mut Default::default()).unwrap();
-    rig.apply(Body::ForgetPast { keys, swept: Some(1) }).unwrap();
+    rig.apply(Command::RemoveSnapshot { name: name("s") }).unwrap();
+    let (keys, _) = dfs_meta::machine::pre_images::needless(&rig.state, 99, &mut Default::default()).unwrap();
+    rig.apply(Command::ForgetPreImages { keys, swept: Some(1) }).unwrap();
     follow(&mut backlog, &rig.state, &rig.events);
     assert!(next(&mut backlog, &rig.state).is_some());
 }
@@ -239,7 +239,7 @@ fn chunks_with_different_erasure_schemes_are_not_merged() {
     let files: Vec<_> = (0..merge::SOURCES_MIN).map(|number| rig.write_new(ROOT, &number.to_string(), 10)).collect();
     let mut backlog = scanned(&rig.state, Purpose::Merge);
     let scheme = Some(dfs_proto::erasure::Scheme { data: 2, parity: 1 });
-    rig.apply(Body::SetCoding { chunks: vec![rig.extents(files[0])[0].chunk], scheme }).unwrap();
+    rig.apply(Command::SetCoding { chunks: vec![rig.extents(files[0])[0].chunk], scheme }).unwrap();
     assert_eq!(next(&mut backlog, &rig.state), None);
 }
 
@@ -248,7 +248,7 @@ fn chunks_with_different_storage_classes_are_not_merged() {
     let mut rig = Rig::new();
     let files: Vec<_> = (0..merge::SOURCES_MIN).map(|number| rig.write_new(ROOT, &number.to_string(), 10)).collect();
     let mut backlog = scanned(&rig.state, Purpose::Merge);
-    rig.apply(Body::SetClass { chunks: vec![rig.extents(files[0])[0].chunk], class: "ssd".parse().ok() }).unwrap();
+    rig.apply(Command::SetClass { chunks: vec![rig.extents(files[0])[0].chunk], class: "ssd".parse().ok() }).unwrap();
     assert_eq!(next(&mut backlog, &rig.state), None);
 }
 
@@ -257,7 +257,7 @@ fn chunks_with_different_classes_are_not_merged() {
     let mut rig = Rig::new();
     let files: Vec<_> = (0..merge::SOURCES_MIN).map(|number| rig.write_new(ROOT, &number.to_string(), 10)).collect();
     let class = Some("ssd".parse().unwrap());
-    rig.apply(Body::SetClass { chunks: vec![rig.extents(files[0])[0].chunk], class }).unwrap();
+    rig.apply(Command::SetClass { chunks: vec![rig.extents(files[0])[0].chunk], class }).unwrap();
     assert_eq!(next(&mut scanned(&rig.state, Purpose::Merge), &rig.state), None);
 }
 
@@ -269,7 +269,7 @@ fn data_that_will_be_encoded_later_is_merged_only_with_its_like() {
     let directory = rig.mkdir(ROOT, "cold").inode;
     let scheme = dfs_proto::erasure::Scheme { data: 2, parity: 1 };
     let policy = Policy { coding: Some(Coding::Erasure { scheme, after_s: 86_400 }), ..Policy::default() };
-    rig.apply(Body::Domain(dfs_meta::machine::domain::DomainCommand::SetPolicy { directory, policy })).unwrap();
+    rig.apply(Command::Domain(dfs_meta::machine::domain::DomainCommand::SetPolicy { directory, policy })).unwrap();
     rig.write_new(ROOT, "hot", 10);
     let files: Vec<_> =
         (0..merge::SOURCES_MIN).map(|number| rig.write_new(directory, &number.to_string(), 10)).collect();

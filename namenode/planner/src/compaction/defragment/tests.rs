@@ -1,4 +1,4 @@
-use dfs_meta::machine::past::Past;
+use dfs_meta::machine::pre_images::SnapshotView;
 use dfs_proto::msg::meta::Op;
 use dfs_proto::{SetAttr, SnapshotId};
 
@@ -73,9 +73,9 @@ fn a_snapshot_goes_on_sharing_the_moved_bytes() {
     rig.snapshot_root("s");
     assert_eq!(defragment(&mut rig, file), 100);
     assert_eq!((rig.totals().counts.chunks, rows::kept(&rig.state).unwrap().len()), (1, 0));
-    let past = Past::open(&rig.state, SnapshotId(1)).map_err(|_| "gone").unwrap();
-    let span = rows::inode(&past, file).unwrap().unwrap().span(file);
-    assert_eq!(rows::extents_touching(&past, span, 0, 100).unwrap(), rig.extents(file));
+    let snapshot_view = SnapshotView::open(&rig.state, SnapshotId(1)).map_err(|_| "gone").unwrap();
+    let span = rows::inode(&snapshot_view, file).unwrap().unwrap().span(file);
+    assert_eq!(rows::extents_touching(&snapshot_view, span, 0, 100).unwrap(), rig.extents(file));
     assert_eq!(dfs_meta::state::extents::coalesce(rig.extents(file)).len(), 1);
     assert_eq!(defragment(&mut rig, file), 0);
 }
@@ -101,11 +101,11 @@ fn a_range_waits_while_another_compaction_uses_its_chunks() {
 fn a_plan_fits_the_free_space_and_the_rest_follows() {
     let mut rig = Rig::new();
     let (file, busy) = (overwritten(&mut rig, "f", 5), BTreeSet::new());
-    let with_room =
-        |room: u32| step(&rig.state, file, ALL, &Conditions { room: &|_| room, ..all_well(&busy) }).unwrap();
-    let Step::Advance { plan: Some(plan), next } = with_room(45) else { panic!("no plan") };
+    let with_space =
+        |space: u32| step(&rig.state, file, ALL, &Conditions { space: &|_| space, ..all_well(&busy) }).unwrap();
+    let Step::Advance { plan: Some(plan), next } = with_space(45) else { panic!("no plan") };
     assert_eq!((plan.pieces.len(), next), (4, 40));
-    assert_eq!(with_room(0), Step::Advance { plan: None, next: 10 });
+    assert_eq!(with_space(0), Step::Advance { plan: None, next: 10 });
 }
 
 #[test]

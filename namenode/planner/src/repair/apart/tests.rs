@@ -51,7 +51,7 @@ impl World {
             since_ms: 0,
             free_bytes: CAPACITY / 2,
             total_bytes: CAPACITY,
-            roomiest_bytes: CAPACITY,
+            most_free_bytes: CAPACITY,
             writable: true,
             excused: false,
             scanned: true,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dfs_meta::machine::command::Body;
+use dfs_meta::machine::command::Command;
 use dfs_meta::state::spread::Place;
 use dfs_proto::msg::admin::Balance;
 use dfs_proto::{ChunkId, Epoch};
@@ -30,7 +30,7 @@ impl Disks {
             since_ms: 0,
             free_bytes: units * u64::from(LEN),
             total_bytes: units * u64::from(LEN),
-            roomiest_bytes: u64::MAX,
+            most_free_bytes: u64::MAX,
             writable: true,
             excused: false,
             scanned: true,
@@ -300,9 +300,9 @@ fn what_administrators_say_is_kept_and_impossible_thresholds_are_refused() {
     let mut rig = Rig::new();
     assert_eq!(rows::balance(&rig.state), Ok(Balance { on: true, points: 5 }));
     let wanted = Balance { on: false, points: 20 };
-    rig.apply(Body::SetBalance(wanted)).unwrap();
+    rig.apply(Command::SetBalance(wanted)).unwrap();
     for points in [0, 51] {
-        assert!(rig.apply(Body::SetBalance(Balance { on: true, points })).is_err());
+        assert!(rig.apply(Command::SetBalance(Balance { on: true, points })).is_err());
     }
     assert_eq!(rows::balance(&rig.state), Ok(wanted));
 }
@@ -327,8 +327,8 @@ proptest! {
             let mut nodes: Vec<u64> = (0..copies as u64).map(|n| 1 + (seed % 3 % count + n) % count).collect();
             nodes.sort_unstable();
             nodes.dedup();
-            let room = |node: &u64| disks.nodes[*node as usize - 1].free_bytes >= 4 * u64::from(LEN);
-            if nodes.iter().all(room) {
+            let space = |node: &u64| disks.nodes[*node as usize - 1].free_bytes >= 4 * u64::from(LEN);
+            if nodes.iter().all(space) {
                 disks.put(&nodes);
             }
         }
@@ -340,7 +340,7 @@ proptest! {
         let view = |node: NodeId| disks.nodes.iter().find(|view| view.node == node).unwrap();
         for chunk in &disks.chunks {
             for to in disks.nodes.iter().filter(|node| !chunk.replicas.contains(&node.node)) {
-                let room = to.free_bytes >= u64::from(LEN);
+                let space = to.free_bytes >= u64::from(LEN);
                 let all: Vec<NodeId> = chunk.replicas.iter().copied().chain([to.node]).collect();
                 let crowd = |node: NodeId, without: NodeId| {
                     let others = all.iter().filter(|other| **other != node && **other != without);
@@ -348,7 +348,7 @@ proptest! {
                 };
                 for from in &chunk.replicas {
                     let better = crowd(to.node, *from) < crowd(*from, to.node);
-                    prop_assert!(!better || !room, "{:?} is too near to others on {:?}, and not on {:?}", chunk, from, to);
+                    prop_assert!(!better || !space, "{:?} is too near to others on {:?}, and not on {:?}", chunk, from, to);
                 }
                 // The replica that would be dropped as surplus.
                 let from = all.iter().max_by_key(|node| (crowd(**node, **node), Share::used(view(**node)), **node)).unwrap();
@@ -357,7 +357,7 @@ proptest! {
                 let left = NodeView { free_bytes: from.free_bytes + u64::from(LEN), ..from.clone() };
                 let apart = Share::used(from).above(Share::used(to)) > WANTED;
                 let better = apart && Share::used(&left) >= Share::used(&grown);
-                prop_assert!(!better || !room, "{:?} could go from {:?} to {:?}", chunk, from, to);
+                prop_assert!(!better || !space, "{:?} could go from {:?} to {:?}", chunk, from, to);
             }
         }
     }

@@ -15,8 +15,8 @@ impl World {
 
     pub(super) fn take(&mut self, name: &str) {
         let (name, next_chunk) = (name.to_owned(), self.rig.totals().next_chunk);
-        self.rig.apply(Body::Backup(BackupCommand::Pin { name: name.clone(), location: "here".into() })).unwrap();
-        self.rig.apply(Body::Backup(BackupCommand::Complete { name, next_chunk })).unwrap();
+        self.rig.apply(Command::Backup(BackupCommand::Pin { name: name.clone(), location: "here".into() })).unwrap();
+        self.rig.apply(Command::Backup(BackupCommand::Complete { name, next_chunk })).unwrap();
     }
 
     fn coded_after_backup() -> World {
@@ -53,7 +53,7 @@ fn a_backup_from_any_step_before_the_stripe_is_coded_keeps_a_spare_replica() {
 fn spare_replicas_go_with_the_last_backup_that_does_not_know_the_stripe() {
     let mut world = World::coded_after_backup();
     world.take("later");
-    world.rig.apply(Body::Backup(BackupCommand::Release { chunks: world.chunks.to_vec() })).unwrap();
+    world.rig.apply(Command::Backup(BackupCommand::Release { chunks: world.chunks.to_vec() })).unwrap();
     world.settle();
     assert_eq!(world.replicas(), [2, 2]);
 
@@ -108,7 +108,7 @@ fn a_chunk_with_a_spare_replica_can_be_converted_back_and_deleted() {
         let mut world = World::coded_after_backup();
         if is_unpinned {
             let unpin = BackupCommand::Unpin { name: "backup".into(), only_incomplete: false };
-            world.rig.apply(Body::Backup(unpin)).unwrap();
+            world.rig.apply(Command::Backup(unpin)).unwrap();
         }
         (0..2).for_each(|file| world.delete(file));
         world.rig.recount();

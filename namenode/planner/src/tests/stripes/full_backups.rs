@@ -68,7 +68,7 @@ fn failed_runs_do_not_displace_the_last_complete_one() {
     let mut world = World::due();
     for number in 0..130 {
         let name = number.to_string();
-        let record = Body::Backup(BackupCommand::RecordRun { name: name.clone(), complete: number == 0 });
+        let record = Command::Backup(BackupCommand::RecordRun { name: name.clone(), complete: number == 0 });
         assert_eq!(kind_of(world.rig.apply(record.clone())), Some(ErrorKind::Stale));
         world.take(&name);
         world.rig.apply(record).unwrap();

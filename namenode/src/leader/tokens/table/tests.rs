@@ -221,11 +221,11 @@ fn only_a_writer_can_have_other_mounts_told_of_a_size() {
     let mut table = Table::awaiting([(C, Read)].into(), InodeId(FILE.0 + 1), LEASE, now);
     table.open(A, FILE, Write, now);
     table.open(B, FILE, Read, now);
-    assert_eq!(table.to_tell_of_size(A, FILE, now), [B, C].into());
-    assert_eq!(table.to_tell_of_size(B, FILE, now), [].into());
+    assert_eq!(table.to_notify_of_size(A, FILE, now), [B, C].into());
+    assert_eq!(table.to_notify_of_size(B, FILE, now), [].into());
     table.ready(C, now);
     table.closed(B, FILE, now);
-    assert_eq!(table.to_tell_of_size(A, FILE, now), [].into());
+    assert_eq!(table.to_notify_of_size(A, FILE, now), [].into());
 }
 
 #[test]

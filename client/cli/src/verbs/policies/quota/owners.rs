@@ -13,7 +13,7 @@ use crate::error::{Failure, Result};
 use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::table::Table;
-use crate::{governed, units, users};
+use crate::{quota_domains, units, users};
 
 #[derive(clap::Args, Debug)]
 #[group(id = "subject", multiple = false)]
@@ -44,13 +44,13 @@ impl Whose {
 }
 
 pub async fn change(context: &Context, remote: &Remote, path: &DfsPath, change: OwnerChange, no_wait: bool) -> Result {
-    let (inode, _) = governed::directory(remote, path).await?;
+    let (inode, _) = quota_domains::directory(remote, path).await?;
     owners::change(&remote.dfs, inode, change).await.map_err(|error| Failure::from(error).at(path))?;
     if matches!(change, OwnerChange::Set(..) | OwnerChange::Clear(_)) && !no_wait {
         // Until then, clients may use allowances from before the change.
         tokio::time::sleep(Duration::from_millis(ALLOWANCE_MS)).await;
     }
-    governed::await_tree(context, remote, inode, no_wait).await?;
+    quota_domains::await_tree(context, remote, inode, no_wait).await?;
     let report = owners::report(&remote.dfs, &remote.caller, inode).await?;
     let Some(mut report) = report.filter(|report| report.directory == inode) else {
         return match context.out.json {
@@ -92,7 +92,8 @@ fn print(context: &Context, mut report: OwnerReport) -> Result {
     };
     for usage in &report.owners {
         let full = if [usage.free_bytes(), usage.free_files()].contains(&Some(0)) { " (full)" } else { "" };
-        let owner = format!("{} {}{full}", usage.owner.kind(), governed::cell(context, name(usage.owner).as_bytes()));
+        let owner =
+            format!("{} {}{full}", usage.owner.kind(), quota_domains::cell(context, name(usage.owner).as_bytes()));
         row([units::human(usage.bytes), units::count(usage.files)], usage.quota, owner);
     }
     for (quota, kind) in [(report.each_user, "users"), (report.each_group, "groups")] {

@@ -37,7 +37,7 @@ pub struct Pipelines {
 }
 
 impl Pipelines {
-    pub fn note_out_of_space(&self, epoch: u64) {
+    pub fn record_out_of_space(&self, epoch: u64) {
         let mut epochs = self.out_of_space.lock();
         epochs.push_front(epoch);
         epochs.truncate(OUT_OF_SPACE_MAX);
@@ -45,7 +45,7 @@ impl Pipelines {
 
     /// HBase's asynchronous log writes to all locations and fails if any does, so it gets only one. Its calls differ from
     /// those of Hadoop 3's stream only by lacking the unmasked permissions.
-    pub fn note_created(&self, request: &m::Create, inode: InodeId) {
+    pub fn record_created(&self, request: &m::Create, inode: InodeId) {
         if request.unmasked.is_none() {
             let mut files = self.fan_out.lock();
             files.push_front(inode);

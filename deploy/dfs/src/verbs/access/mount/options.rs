@@ -203,7 +203,7 @@ impl MountWishes {
                 ("root_squash, all_squash, anonuid or anongid", text(&mount.squash)),
                 ("private_acl", text(&wishes.private_acl)),
                 ("allow_other or allow_root", text(&(mount.allow_other, mount.allow_root))),
-                ("dirsync", text(&(wishes.dirsync || !wishes.remember()))),
+                ("dirsync", text(&(wishes.dirsync || !wishes.cache_metadata()))),
                 ("subdir", text(&mount.subdir.components().collect::<PathBuf>())),
                 ("deferred_close", text(&wishes.deferred_close)),
                 ("deadline", text(&wishes.deadline.unwrap_or(Options::default().op_deadline))),
@@ -226,13 +226,13 @@ impl MountWishes {
 
     /// Whether the client may cache names for all users. That requires the kernel to check search permissions, which it
     /// cannot do if the cluster sees other user IDs than the kernel.
-    pub fn remember(&self) -> bool {
+    pub fn cache_metadata(&self) -> bool {
         !self.root_squash && !self.all_squash
     }
 
     /// Whether new directories are delegated to the mount, which sends the changes in them a moment later.
     pub fn write_behind(&self) -> bool {
-        self.remember() && !self.dirsync && !self.read_only
+        self.cache_metadata() && !self.dirsync && !self.read_only
     }
 
     pub fn sync_on_close(&self) -> bool {

@@ -37,7 +37,7 @@ pub async fn run(
         op_deadline: wishes.deadline.unwrap_or(Options::default().op_deadline),
         hard: wishes.is_hard(),
         sync_on_close: wishes.sync_on_close(),
-        remember: wishes.remember(),
+        cache_metadata: wishes.cache_metadata(),
         write_behind: wishes.write_behind(),
         atime: wishes.atime(),
         session_folder: session_folder(),

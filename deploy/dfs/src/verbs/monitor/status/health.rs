@@ -7,7 +7,7 @@ use dfs_cli::node_names::NodeNames;
 use dfs_cli::text::{self, plural};
 use dfs_cli::units::{self, ago_s};
 use dfs_proto::limits::CHUNK_MAX;
-use dfs_proto::msg::admin::{DatanodeStatus, Duty, Liveness, NamenodeDisk, NamenodeStatus, Status};
+use dfs_proto::msg::admin::{AdminState, DatanodeStatus, Liveness, NamenodeDisk, NamenodeStatus, Status};
 use dfs_proto::msg::backup::SafeMode;
 use dfs_proto::msg::group::{GroupStatus, MemberRole};
 use dfs_proto::msg::keys::Expiring;
@@ -210,11 +210,11 @@ impl Health {
         let live = status.datanodes.iter().filter(|node| node.liveness == Liveness::Live).count();
         for node in &status.datanodes {
             let name = names.argument(node.node);
-            self.judge_duty(node, &name);
+            self.judge_admin_state(node, &name);
             match (node.liveness, names.rejection(node.node)) {
                 (Liveness::Live, _) => {}
                 // The administrator has put the datanode in maintenance, or is removing it.
-                _ if node.duty != Duty::Serving => {}
+                _ if node.admin_state != AdminState::Serving => {}
                 (_, Some(cause)) => {
                     let wait =
                         if node.liveness == Liveness::Dead { "" } else { "; remove it once it is considered dead" };
@@ -274,12 +274,12 @@ impl Health {
                 }
             }
             if node.slow && node.liveness == Liveness::Live {
-                let pace = match node.pace.syncs {
+                let sync_latency = match node.sync_latency.syncs {
                     0 => "its syncs were slow".to_owned(),
-                    _ => format!("10% of its syncs take over {} ms", node.pace.sync_ms),
+                    _ => format!("10% of its syncs take over {} ms", node.sync_latency.sync_ms),
                 };
                 self.warn(
-                    format!("{name} is slower than the others ({pace}), so new chunks are placed elsewhere"),
+                    format!("{name} is slower than the others ({sync_latency}), so new chunks are placed elsewhere"),
                     format!("dfs datanode decommission {name}"),
                 );
             }
@@ -316,21 +316,21 @@ impl Health {
         }
     }
 
-    fn judge_duty(&mut self, node: &DatanodeStatus, name: &str) {
+    fn judge_admin_state(&mut self, node: &DatanodeStatus, name: &str) {
         let left = node.drain.map_or(String::new(), |left| format!(", {} left", plural(left.chunks, "chunk")));
-        match node.duty {
-            Duty::Serving => {}
-            Duty::Maintenance { until } => {
+        match node.admin_state {
+            AdminState::Serving => {}
+            AdminState::Maintenance { until } => {
                 let text = format!("{name} is in maintenance until {}", units::local_time(until));
                 self.warn(text, format!("dfs datanode recommission {name}"));
             }
-            Duty::Decommissioning { .. } => {
+            AdminState::Decommissioning { .. } => {
                 self.warn(format!("{name} is being decommissioned{left}"), "dfs datanode list");
             }
-            Duty::Decommissioned { .. } => {
+            AdminState::Decommissioned { .. } => {
                 self.warn(format!("{name} is decommissioned"), format!("dfs datanode remove {name}"));
             }
-            Duty::Removing { .. } | Duty::Removed { .. } => {
+            AdminState::Removing { .. } | AdminState::Removed { .. } => {
                 self.warn(format!("{name} is being removed{left}"), "dfs datanode list");
             }
         }
@@ -386,7 +386,10 @@ impl Health {
 
 /// Whether too few datanodes have space for a new chunk. With unequal disks, most of the capacity can be free even then.
 fn is_full(status: &Status) -> bool {
-    let serving = status.datanodes.iter().filter(|node| node.liveness == Liveness::Live && node.duty == Duty::Serving);
+    let serving = status
+        .datanodes
+        .iter()
+        .filter(|node| node.liveness == Liveness::Live && node.admin_state == AdminState::Serving);
     let largest = serving.filter_map(|node| {
         let writable = node.volumes.iter().filter(|volume| volume.failed.is_none() && !volume.draining);
         writable.map(|volume| volume.free_bytes).max()
@@ -473,7 +476,7 @@ pub fn left_to_do(status: &Status, names: &NodeNames, settled: Duration) -> Vec<
     let awaited = |node: &&DatanodeStatus| {
         node.liveness != Liveness::Dead
             && (node.liveness == Liveness::Live
-                || !matches!(node.duty, Duty::Maintenance { .. } | Duty::Decommissioned { .. }))
+                || !matches!(node.admin_state, AdminState::Maintenance { .. } | AdminState::Decommissioned { .. }))
     };
     // `watch` prints only the first item, which should name the datanode that is most likely down.
     let mut datanodes: Vec<_> = status.datanodes.iter().filter(awaited).collect();

@@ -30,7 +30,7 @@ pub fn lack_of_disks(status: &Status) -> Option<&'static str> {
 fn command(stuck: Stuck) -> &'static str {
     match stuck {
         Stuck::NoMachineOutsideStripe => "dfs datanode list",
-        Stuck::NoRoom | Stuck::NoRoomOutsideStripe => "dfs volume list",
+        Stuck::NoSpace | Stuck::NoSpaceOutsideStripe => "dfs volume list",
         Stuck::TooFewMembers => "dfs fsck",
         Stuck::RebuildFailed => "dfs scrub --now",
     }

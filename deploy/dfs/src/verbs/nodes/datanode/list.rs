@@ -11,12 +11,12 @@ use dfs_cli::text::plural;
 use dfs_cli::totals::Totals;
 use dfs_cli::units;
 use dfs_client::{Dfs, Options};
-use dfs_proto::msg::admin::{DatanodeStatus, Duty, Status};
+use dfs_proto::msg::admin::{AdminState, DatanodeStatus, Status};
 use dfs_proto::{NodeId, Timestamp};
 use serde_json::json;
 
-use super::duty::eta;
-use crate::verbs::monitor::status::{datanode_object, duty_name};
+use super::admin_state::eta;
+use crate::verbs::monitor::status::{admin_state_name, datanode_object};
 
 pub async fn run(context: &Context) -> Result {
     let config = context.config()?;
@@ -49,7 +49,7 @@ fn table(status: &Status, names: &NodeNames, now: Timestamp) -> Table {
         let row: [&str; 8] = [
             &names.of(node.node),
             liveness_name(node.liveness),
-            duty_name(&node.duty),
+            admin_state_name(&node.admin_state),
             &units::count(node.replicas),
             &units::human(total.saturating_sub(free)),
             &units::human(free),
@@ -73,14 +73,14 @@ fn notes(status: &Status, names: &NodeNames, now: Timestamp) -> Vec<String> {
 /// The progress of a datanode's decommissioning, or the end of its maintenance.
 pub fn drain_line(node: &DatanodeStatus, names: &NodeNames, now: Timestamp) -> Option<String> {
     let name = names.of(node.node);
-    let (since, chunks, bytes) = match node.duty {
-        Duty::Maintenance { until } => {
+    let (since, chunks, bytes) = match node.admin_state {
+        AdminState::Maintenance { until } => {
             return Some(format!("{name}: in maintenance until {}", units::local_time(until)));
         }
-        Duty::Decommissioning { since, chunks, bytes } | Duty::Removing { since, chunks, bytes } => {
+        AdminState::Decommissioning { since, chunks, bytes } | AdminState::Removing { since, chunks, bytes } => {
             (since, chunks, bytes)
         }
-        Duty::Serving | Duty::Decommissioned { .. } | Duty::Removed { .. } => return None,
+        AdminState::Serving | AdminState::Decommissioned { .. } | AdminState::Removed { .. } => return None,
     };
     let left = node.drain?;
     let elapsed = Duration::from_millis(now.as_millis().saturating_sub(since.as_millis()).max(0) as u64);

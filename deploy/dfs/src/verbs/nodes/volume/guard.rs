@@ -7,7 +7,7 @@ use dfs_cli::error::{Failure, Result};
 use dfs_cli::node_names::NodeNames;
 use dfs_cli::text::{escape, plural, quote};
 use dfs_client::Dfs;
-use dfs_proto::msg::admin::{DatanodeStatus, DutyChange, Status};
+use dfs_proto::msg::admin::{AdminStateChange, DatanodeStatus, Status};
 use dfs_proto::msg::data::{Manage, ManageReply, ReplicaState, ReplicaStatus};
 use dfs_proto::msg::diagnose::Protection;
 use dfs_proto::msg::meta::ReplicaAt;
@@ -47,7 +47,7 @@ pub async fn require_no_loss(
         |other: &&DatanodeStatus| other.node == node.node || other.volumes.iter().any(|volume| volume.failed.is_some());
     let suspects: Vec<&DatanodeStatus> = status.datanodes.iter().filter(is_suspect).collect();
     // Every dry run counts the chunks that no other datanode has, and this one is allowed in every admin state.
-    let only_on_node = dfs.change_duty(node.node, DutyChange::Recommission, true).await?.lost;
+    let only_on_node = dfs.change_admin_state(node.node, AdminStateChange::Recommission, true).await?.lost;
     if only_on_node == 0 && suspects.len() == 1 {
         return Ok(());
     }

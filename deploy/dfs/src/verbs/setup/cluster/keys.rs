@@ -18,7 +18,7 @@ use dfs_cli::users;
 use dfs_client::api::keys::key_groups;
 use dfs_client::api::leader::ask_leader;
 use dfs_client::{ClusterConfig, Dfs, Options};
-use dfs_proto::msg::admin::{Duty, Liveness};
+use dfs_proto::msg::admin::{AdminState, Liveness};
 use dfs_proto::msg::keys::{KEY_NAME_MAX, KeyInfo, Scope, Users, is_restricted};
 use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, NodeId, Role};
@@ -410,7 +410,9 @@ pub async fn revoke(context: &Context, args: Revoke) -> Result {
         ));
     }
     let serves = status.datanodes.iter().any(|node| {
-        node.node == client && node.liveness == Liveness::Live && !matches!(node.duty, Duty::Decommissioned { .. })
+        node.node == client
+            && node.liveness == Liveness::Live
+            && !matches!(node.admin_state, AdminState::Decommissioned { .. })
     });
     if serves && !args.force {
         let node = names.of(client);

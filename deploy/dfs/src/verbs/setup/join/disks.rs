@@ -10,8 +10,8 @@ use dfs_cli::role;
 use dfs_cli::text::quote_path;
 use dfs_datanode::is_on_system_disk;
 use dfs_proto::PeerIdentity;
-use dfs_rpc::home::identity_of;
-use dfs_rpc::{Home, HomeError};
+use dfs_rpc::data_dir::identity_of;
+use dfs_rpc::{DataDir, DataDirError};
 
 use crate::local::mounts::mounted_at;
 
@@ -61,7 +61,8 @@ pub struct Rules {
 
 pub fn check(volume: &Path, Rules { node, may_return, is_full_restore, is_service }: Rules) -> Result {
     // An encrypted volume that is locked counts as damaged until the datanode unlocks it.
-    let has_returned = || may_return && matches!(Home::open(volume, node), Ok(_) | Err(HomeError::Damaged { .. }));
+    let has_returned =
+        || may_return && matches!(DataDir::open(volume, node), Ok(_) | Err(DataDirError::Damaged { .. }));
     if !is_empty(volume)? && !has_returned() {
         let (path, is_of_cluster) =
             (quote_path(volume), identity_of(volume).is_ok_and(|(owner, _)| owner.cluster == node.cluster));
@@ -139,7 +140,7 @@ pub fn prepare(config: &Path) -> Result {
     let (inner, outer): (Vec<_>, Vec<_>) =
         config.volume_dirs().into_iter().partition(|volume| volume.starts_with(&config.data_dir));
     for dir in outer.iter().chain([&config.data_dir]).chain(&inner).filter(|dir| !is_identified(dir)) {
-        Home::create_or_open(dir, config.identity()).map_err(|error| Failure::failed(error.to_string()))?;
+        DataDir::create_or_open(dir, config.identity()).map_err(|error| Failure::failed(error.to_string()))?;
         crate::durable::sync_entry(dir)?;
     }
     Ok(())

@@ -14,7 +14,7 @@ use dfs_cli::text::escape;
 use dfs_cli::{role, units};
 use dfs_namenode::backup::KeyPolicy;
 use dfs_proto::{NodeId, PeerIdentity, Role};
-use dfs_rpc::{Home, HomeError};
+use dfs_rpc::{DataDir, DataDirError};
 use rustix::fs::{MemfdFlags, memfd_create};
 use tokio::sync::{mpsc, oneshot};
 
@@ -88,13 +88,13 @@ fn set_aside(context: &Context, node: PeerIdentity, config: &Path) -> Result {
         return Ok(());
     }
     let by_hand = "stop the namenode, move the contents of its data directory away, and repeat the command";
-    let _lock = match Home::open(&dir, node) {
-        Ok(home) => Some(home),
-        Err(error @ HomeError::InUse(_)) => {
+    let _lock = match DataDir::open(&dir, node) {
+        Ok(data_dir) => Some(data_dir),
+        Err(error @ DataDirError::InUse(_)) => {
             return Err(Failure::failed(error.to_string()).hint("stop the namenode, and repeat the command"));
         }
         // It is damaged, or encrypted and locked. The service can edit `data_dir`, so root trusts only the usual place.
-        Err(HomeError::Empty(_) | HomeError::Damaged { .. }) if dir == config.with_file_name("data") => None,
+        Err(DataDirError::Empty(_) | DataDirError::Damaged { .. }) if dir == config.with_file_name("data") => None,
         Err(error) => return Err(Failure::failed(error.to_string()).hint(by_hand)),
     };
     let kept = dir.with_added_extension(format!("before-restore-{}", dfs_rpc::since_1970().as_millis()));

@@ -2,7 +2,7 @@
 //! each restriction to a real cluster. A request without a row does not compile.
 
 use dfs_proto::msg::activity::{DatanodeReport, ReadReport};
-use dfs_proto::msg::admin::{AdminRequest, DutyChange};
+use dfs_proto::msg::admin::{AdminRequest, AdminStateChange};
 use dfs_proto::msg::backup::BackupRequest;
 use dfs_proto::msg::compression::CompressionRequest;
 use dfs_proto::msg::confirmation::ConfirmedKeys;
@@ -137,7 +137,7 @@ const CLAIM: LockClaim = LockClaim {
 };
 
 pub fn meta(scene: &Scene) -> Rows<MetaRequest> {
-    let (session, inode, life, mut number) = (scene.session, scene.at.file, u64::MAX, 0);
+    let (session, inode, cache_stream, mut number) = (scene.session, scene.at.file, u64::MAX, 0);
     let mut id = || {
         number += 1;
         RequestId { session, number }
@@ -155,7 +155,7 @@ pub fn meta(scene: &Scene) -> Rows<MetaRequest> {
             request: SpaceRequest { held_bytes: 0, unreserved_bytes: 0, unused_bytes: 0, wanted_bytes: 0, replication: 3 },
         },
         Never: Mutate {
-            id: id(), acked_below: 0, caller: Caller::ROOT, life: None, hadoop: Some(ForHadoop { call: None }),
+            id: id(), acked_below: 0, caller: Caller::ROOT, cache_stream: None, hadoop: Some(ForHadoop { call: None }),
             op: Op::Rmdir { parent: scene.home.directory, name: name("absent") },
         },
         Never: ResumeCall { session, call: CallAttempt { id: [1; 16], number: 1 } },
@@ -178,18 +178,18 @@ pub fn meta(scene: &Scene) -> Rows<MetaRequest> {
         History => wrap(history(scene), |request| {
             MetaRequest::History { session, caller: Caller::ROOT, request: Box::new(request) }
         }),
-        Mutate => wrap(ops(scene), |op| MetaRequest::Mutate { id: id(), acked_below: 0, caller: Caller::ROOT, op, life: None, hadoop: None }),
+        Mutate => wrap(ops(scene), |op| MetaRequest::Mutate { id: id(), acked_below: 0, caller: Caller::ROOT, op, cache_stream: None, hadoop: None }),
         Mutate => wrap(ops(scene), |op| {
-            MetaRequest::Mutate { id: id(), acked_below: 0, caller: Caller::ROOT, op, life: Some(life), hadoop: None }
+            MetaRequest::Mutate { id: id(), acked_below: 0, caller: Caller::ROOT, op, cache_stream: Some(cache_stream), hadoop: None }
         }),
         Query => wrap(queries(scene), |query| MetaRequest::Query { session, caller: Caller::ROOT, query }),
-        WatchedQuery => wrap(queries(scene), |query| {
-            MetaRequest::WatchedQuery { session, caller: Caller::ROOT, query, life }
+        CachingQuery => wrap(queries(scene), |query| {
+            MetaRequest::CachingQuery { session, caller: Caller::ROOT, query, cache_stream }
         }),
         Node => wrap(node(), MetaRequest::Node),
         Admin => wrap(admin(scene), MetaRequest::Admin),
         // This table does not cover the following requests.
-        Qualified | PartialQuery | LookupAndOpen | WatchStream | TokenStream | ClaimTokens | AnnounceSize | MountState
+        Qualified | PartialQuery | LookupAndOpen | OpenCacheStream | TokenStream | ClaimTokens | AnnounceSize | MountState
             | SettleMount | UnsettledMounts | Clients | Rates | Protection | Quota | RegisterUserKey | KeyGroups
             | ConfirmedKeys | Groups | Junctions | Migration | Time | DiskSpace | Duplicates | Paths | LeftRecords
             | VerifyTicket => Vec::new(),
@@ -215,7 +215,7 @@ fn ops(Scene { at, home, program, closed, .. }: &Scene) -> Rows<Op> {
         },
         Writes: MakeMasked {
             parent, name: file(), node: NewNode::File, mode: 0, umask: 0, exclusive: false, open: Some((true, true)),
-            replication: None, private: false,
+            replication: None, delegated: false,
         },
         Writes: MakeNameless { directory: parent, new },
         Writes: MakeLeased { parent, name: file(), new, replace: false, holder: "test".into() },
@@ -270,11 +270,11 @@ fn ops(Scene { at, home, program, closed, .. }: &Scene) -> Rows<Op> {
         },
         Writes: BeginJournal { inode, grant: grant(), chunk: CHUNK },
         KeepsSetId: BeginJournal { inode: program.file, grant: program.grant.clone(), chunk: CHUNK },
-        Writes: NoteReads { reads: vec![FileRead { inode, grant: grant(), seen_ctime: TIME, at: TIME }] },
+        Writes: RecordReads { reads: vec![FileRead { inode, grant: grant(), seen_ctime: TIME, at: TIME }] },
         Writes: Lease { inode, change: LeaseChange::Recover },
-        Writes: Sequence { steps: steps(Op::SetAttr { inode, set: touch(), grant: None }) },
-        Writes: Sequence { steps: steps(Op::Commit { chunks: Vec::new(), files: commit(at) }) },
-        Never: Sequence { steps: steps(Op::SetXattr { inode: ROOT, name: secret(), value: value(), mode }) },
+        Writes: Batch { steps: steps(Op::SetAttr { inode, set: touch(), grant: None }) },
+        Writes: Batch { steps: steps(Op::Commit { chunks: Vec::new(), files: commit(at) }) },
+        Never: Batch { steps: steps(Op::SetXattr { inode: ROOT, name: secret(), value: value(), mode }) },
         Reads: Lock { inode, claim: CLAIM },
         Reads: LockFenced { inode, claim: CLAIM },
         OpensAsRoot: Lock { inode: *closed, claim: CLAIM },
@@ -288,11 +288,11 @@ fn ops(Scene { at, home, program, closed, .. }: &Scene) -> Rows<Op> {
             directory: parent, held: false, name: None, from: 0, subtrees: true, unopened: Vec::new(),
         })),
         // This returns the delegation, for which other sessions would wait.
-        Any: Share { inodes: vec![parent] },
+        Any: Undelegate { inodes: vec![parent] },
         Any: Return { inodes: vec![inode] },
         Any: CloseSession,
         // The directory is not delegated to the session.
-        Never: Passed { directory: parent, entries: 1, changes: 1 },
+        Never: Elided { directory: parent, entries: 1, changes: 1 },
     }
 }
 
@@ -318,7 +318,7 @@ fn queries(Scene { at, home, snapshots, past_root, .. }: &Scene) -> Rows<Query> 
         Reads: TestLock { inode, claim: CLAIM },
         Reads: Hashes { inode },
         Reads: Lease { inode },
-        Reads: Governance { inode },
+        Reads: EffectivePolicy { inode },
         Reads: GetXattr { inode, name: plain() },
         Secret: GetXattr { inode, name: secret() },
         Secret: GetXattr { inode: ROOT, name: secret() },
@@ -378,7 +378,7 @@ fn admin(Scene { at, .. }: &Scene) -> Rows<AdminRequest> {
         Never: Initialize { cluster: ClusterId([0; 16]), members: Vec::new(), default_replication: 3, min_copies: 2 },
         Never: Fsck { root: directory },
         Never: PurgeLog,
-        Never: ChangeDuty { node: NODE, change: DutyChange::Decommission, dry_run: true },
+        Never: ChangeAdminState { node: NODE, change: AdminStateChange::Decommission, dry_run: true },
         Never: Scrub { nodes: Vec::new() },
         Never: SetBalance(Default::default()),
         Never: SetTrash(Default::default()),
@@ -465,7 +465,7 @@ fn node() -> Rows<NodeRequest> {
         Never: Heartbeat(Box::new(Heartbeat {
             boot: 1, addr: ([127, 0, 0, 1], 0).into(), volumes: Vec::new(), digests: Vec::new(), open: Vec::new(),
             outcomes: Vec::new(), copying: Vec::new(), scanned: false, leaving: false, now: TIME, skew: None,
-            scrub: Default::default(), pace: Default::default(), rack: String::new(),
+            scrub: Default::default(), sync_latency: Default::default(), rack: String::new(),
         })),
         Never: ShardReport { shard: 0, digest: 0, page: 0, last: true, replicas: Vec::new() },
         Never: AwaitOrders,

@@ -207,8 +207,8 @@ fn every_request_is_checked_against_every_restriction() {
                 }
             }
         }
-        assert!(peer.watch(Session::open(&peer).id).is_ok(), "{options:?}");
-        assert!(is_refusal(&peer.watch(borrowed.session)), "{options:?}");
+        assert!(peer.open_cache_stream(Session::open(&peer).id).is_ok(), "{options:?}");
+        assert!(is_refusal(&peer.open_cache_stream(borrowed.session)), "{options:?}");
         assert!(!peer.raft_port_answers(bed.cluster.addresses().unwrap()[1]), "{options:?}");
     }
     assert!(faults.is_empty(), "{} faults:\n{}", faults.len(), faults.join("\n"));

@@ -34,7 +34,7 @@ fn secret_of_datanodes(bed: &Bed, socket: &UdpSocket) -> CapabilityKey {
         now: Timestamp { secs: dfs_rpc::since_1970().as_secs() as i64, nanos: 0 },
         skew: None,
         scrub: Default::default(),
-        pace: Default::default(),
+        sync_latency: Default::default(),
         rack: String::new(),
     };
     let reply = Peer::new(&node.0).meta(&MetaRequest::Node(NodeRequest::Heartbeat(Box::new(heartbeat))));

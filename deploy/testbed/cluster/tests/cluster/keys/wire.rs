@@ -8,8 +8,8 @@ use dfs_client::ClusterConfig;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::calls::ServiceReply;
 use dfs_proto::msg::data::{
-    AppendEvent, DataRequest, FRAME_HEADER_LEN, LocalChunk, LocalDoor, LocalOpen, LocalUse, Manage, ManageReply,
-    ReadReply,
+    AppendEvent, DataRequest, FRAME_HEADER_LEN, LocalChunk, LocalOpen, LocalUse, Manage, ManageReply, ReadReply,
+    SameHostAccess,
 };
 use dfs_proto::msg::keys::{KeyReply, KeyRequest};
 use dfs_proto::msg::meta::{Answer, ChunkLocation, MetaReply, MetaRequest, Query};
@@ -75,19 +75,19 @@ impl Peer {
             let (mut send, mut recv) = self.pool.get(&target).await?.open().await?;
             send.send_request(request).await?;
             Ok(match recv.recv::<Result<MetaReply, WireError>>().await? {
-                Ok(MetaReply::Watched { answer, .. }) => answer.map(MetaReply::Answer),
+                Ok(MetaReply::CacheableAnswer { answer, .. }) => answer.map(MetaReply::Answer),
                 reply => reply,
             })
         })
     }
 
     /// The first namenode's reply to a request for the session's watch stream.
-    pub fn watch(&self, session: SessionId) -> Result<ServiceReply, WireError> {
+    pub fn open_cache_stream(&self, session: SessionId) -> Result<ServiceReply, WireError> {
         let node = &self.config.namenodes[0];
         let target = Target { plane: Plane::Meta, role: Role::Namenode, node: node.id, addr: node.addr };
         self.within_deadline(async {
             let (mut send, mut recv) = self.pool.get(&target).await?.open().await?;
-            send.send_request(&MetaRequest::WatchStream { session }).await?;
+            send.send_request(&MetaRequest::OpenCacheStream { session }).await?;
             recv.recv().await
         })
     }
@@ -107,7 +107,7 @@ impl Peer {
                     AppendEvent::Failed { error, .. } => Err(error),
                     _ => Ok(()),
                 },
-                DataRequest::Local => recv.recv::<Result<LocalDoor, _>>().await?.map(drop),
+                DataRequest::Local => recv.recv::<Result<SameHostAccess, _>>().await?.map(drop),
                 DataRequest::Manage(_) => recv.recv::<Result<ManageReply, _>>().await?.map(drop),
                 DataRequest::Boot => recv.recv::<Result<u64, _>>().await?.map(drop),
             })

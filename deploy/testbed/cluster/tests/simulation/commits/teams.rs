@@ -121,7 +121,7 @@ pub async fn keep_their_quotas() -> Result<()> {
     for (dir, number) in [top, large, small].into_iter().flat_map(|dir| (0..40).map(move |number| (dir, number))) {
         refusals.extend(create(mount, dir, &number.to_string()).await.err().map(|error| error.kind));
     }
-    let files = bed.observer.governance(small).await?.own(small).context("the quota is missing")?.usage.files;
+    let files = bed.observer.effective_policy(small).await?.own(small).context("the quota is missing")?.usage.files;
     ensure!(
         files == 30 && refusals.iter().all(|kind| *kind == ErrorKind::QuotaExceeded),
         "{files} files, {refusals:?}"
@@ -308,7 +308,7 @@ pub async fn subtree_mount(bed: &Bed, machine: u64, dir: InodeId, path: &str) ->
             temporary: false,
         })
         .await?;
-    bed.client_with(machine, key, Options { remember: true, write_behind: true, ..Options::default() }).await
+    bed.client_with(machine, key, Options { cache_metadata: true, write_behind: true, ..Options::default() }).await
 }
 
 async fn expect_batched(bed: &Bed, mount: &Dfs, dir: InodeId, what: &str, changes: Vec<Change>) -> Result<()> {

@@ -175,7 +175,7 @@ fn root_restores_a_removed_junction_from_its_own_snapshot() {
         restore::prepare_restore(&dfs, &ROOT, then, b"/top/j").await?.run().await?;
         ensure!(dfs.read_file(&ROOT, INSIDE).await? == INSIDE);
         dfs.set_policy(top, policy(1)).await?;
-        ensure!(dfs.governance(new).await?.policy == policy(3));
+        ensure!(dfs.effective_policy(new).await?.policy == policy(3));
         Ok(())
     });
 }

@@ -19,7 +19,7 @@ const OWNER: LockOwner = LockOwner { space: LockSpace::Range, number: 2 };
 const CLAIM: LockClaim = LockClaim { owner: OWNER, range: LockRange::ALL, mode: LockMode::Exclusive, process: 0 };
 
 fn options() -> Options {
-    Options { remember: true, write_behind: true, ..Options::default() }
+    Options { cache_metadata: true, write_behind: true, ..Options::default() }
 }
 
 fn as_mount(dfs: &Dfs) {

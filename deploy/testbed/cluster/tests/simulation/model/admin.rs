@@ -100,7 +100,7 @@ impl User {
         let before = eventually(async || self.check_usage(directory).await).await?.context("the quota is missing")?;
         let (parent, own) = admin.parent_and_name(&ROOT, &path).await?;
         let expect_bytes = async |bytes: u64| {
-            let found = admin.governance(parent).await?.own(parent).map(|own| own.usage.bytes);
+            let found = admin.effective_policy(parent).await?.own(parent).map(|own| own.usage.bytes);
             ensure!(found == Some(before.bytes + bytes), "check `quota`: {found:?} bytes after {before:?} and {bytes}");
             Ok(())
         };
@@ -114,7 +114,7 @@ impl User {
         eventually(async || expect_bytes(len).await).await?;
         restore::prepare_restore(&admin, &ROOT, snapshot.root(), path.as_bytes()).await?.run().await?;
         let restored = admin.resolve(&ROOT, &path).await?.inode;
-        let found = admin.governance(restored).await?.own(restored).map(|own| own.quota);
+        let found = admin.effective_policy(restored).await?.own(restored).map(|own| own.quota);
         ensure!(found == Some(quota), "check `quota`: a restored directory has {found:?}");
         admin.remove_tree_with(&ROOT, parent, &own, options).await?;
         admin.delete_snapshot(&ROOT, &snapshot).await?;

@@ -16,7 +16,7 @@ const MACHINE: u64 = 92;
 
 impl World {
     pub async fn crash_client(&mut self) -> Result<()> {
-        let options = || Options { remember: true, write_behind: true, ..Options::default() };
+        let options = || Options { cache_metadata: true, write_behind: true, ..Options::default() };
         let (old, admin) = (self.bed.client_with(MACHINE, KEY, options()).await?, self.user.admin.clone());
         let session = old.lock_session().await?;
         let mut saver = Saver::new(old, mkdir(&admin, InodeId::ROOT, "saved").await?, self.user.number);

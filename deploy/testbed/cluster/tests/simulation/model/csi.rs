@@ -139,7 +139,7 @@ impl Volumes {
         ensure!(files.len() == expected, "the files are {:?}", files.keys());
         for (name, volume) in &self.live {
             let outer = dfs.resolve(&ROOT, format!("{HOME}/{name}")).await?.inode;
-            let quota = dfs.governance(outer).await?.own(outer).and_then(|own| own.quota.bytes);
+            let quota = dfs.effective_policy(outer).await?.own(outer).and_then(|own| own.quota.bytes);
             ensure!(quota == Some(volume.size_bytes as u64), "volume {name} has the quota {quota:?}");
             volume.compare(dfs, outer, name).await?;
         }

@@ -1,7 +1,7 @@
 //! Faults at and beyond the limit of what the cluster tolerates, and the procedures that recover from them.
 
 use anyhow::{Context, Result, ensure};
-use dfs_client::admin::{Duty, DutyChange, ProblemKind};
+use dfs_client::admin::{AdminState, AdminStateChange, ProblemKind};
 use dfs_client::{ErrorKind, InodeId, NodeId};
 use dfs_cluster::Dice;
 use tracing::info;
@@ -159,8 +159,8 @@ impl World {
         info!("  leaving safe mode");
         admin.leave_safe_mode().await?;
         // The operator repeats the administrative changes since the backup.
-        for node in admin.status_any().await?.datanodes.iter().filter(|node| node.duty != Duty::Serving) {
-            admin.change_duty(node.node, DutyChange::Recommission, false).await?;
+        for node in admin.status_any().await?.datanodes.iter().filter(|node| node.admin_state != AdminState::Serving) {
+            admin.change_admin_state(node.node, AdminStateChange::Recommission, false).await?;
         }
         for backup in admin.backups().await?.list {
             admin.remove_backup(&backup.name).await?;

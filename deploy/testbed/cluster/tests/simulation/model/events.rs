@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use dfs_client::admin::{Duty, DutyChange, Manage};
+use dfs_client::admin::{AdminState, AdminStateChange, Manage};
 use dfs_cluster::Dice;
 use tokio::time::{Instant, sleep};
 use tracing::info;
@@ -43,7 +43,7 @@ impl World {
                 self.crowded = Some(victim);
             }
             Event::Decommission => {
-                self.bed.observer.change_duty(node, DutyChange::Decommission, false).await?;
+                self.bed.observer.change_admin_state(node, AdminStateChange::Decommission, false).await?;
                 self.decommissioning = Some(node);
             }
             Event::Wipe => self.wipe(victim).await?,
@@ -65,11 +65,15 @@ impl World {
             let is_done = async || {
                 let status = admin.status_any().await?;
                 let found = status.datanodes.iter().find(|found| found.node == node).context("it is not listed")?;
-                ensure!(matches!(found.duty, Duty::Decommissioned { .. }), "{found:?} {:?}", status.repair);
+                ensure!(
+                    matches!(found.admin_state, AdminState::Decommissioned { .. }),
+                    "{found:?} {:?}",
+                    status.repair
+                );
                 Ok(())
             };
             eventually(is_done).await.context("check `decommissioning`")?;
-            admin.change_duty(node, DutyChange::Recommission, false).await?;
+            admin.change_admin_state(node, AdminStateChange::Recommission, false).await?;
             self.user.exercised.push(Feature::Decommissioning);
         }
         if let Some(index) = self.crowded.take() {

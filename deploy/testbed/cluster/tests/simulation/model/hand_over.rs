@@ -23,7 +23,7 @@ impl World {
         let Some(file) = self.user.state.tree.files.keys().next_back().copied() else { return Ok(()) };
         let ((path, before), added) = (self.user.current(file), content(!self.user.number, 6000));
         let (admin, end) = (self.user.admin.clone(), before.bytes.len() as u64);
-        let options = || dfs_client::Options { remember: true, write_behind: true, ..Default::default() };
+        let options = || dfs_client::Options { cache_metadata: true, write_behind: true, ..Default::default() };
 
         let old = self.bed.client_with(OLD_MACHINE, KEY, options()).await?;
         old.write_file(&ROOT, "/unlinked", content(0, 0)).await?;

@@ -41,7 +41,7 @@ impl Layout {
                 let found = admin.file_info(attr.inode).await?;
                 let kept_policy = match directory {
                     Some(_) => None,
-                    None => Some(admin.governance(attr.inode).await?.policy),
+                    None => Some(admin.effective_policy(attr.inode).await?.policy),
                 };
                 for info in found.chunks {
                     let id = info.chunk;

@@ -183,27 +183,27 @@ fn one_query_finds_all_missing_names_of_a_small_directory_until_another_mount_ad
 
 /// Without a watch on the directory's contents, the mount would acknowledge the subdirectory's move before the TTL has ended.
 #[test]
-fn a_listed_subdirectory_gets_a_ttl_only_while_the_mount_watches_the_contents_of_its_parent() {
+fn a_listed_subdirectory_gets_a_ttl_only_while_the_mount_caches_the_contents_of_its_parent() {
     const TTL: Duration = Duration::from_millis(100);
     with_mounts(1, async |team| {
         let (dfs, other, dir, below) = (&team.members[0].0, &team.bed.observer, team.dir, name("below"));
         mkdir(other, dir, "below").await?;
-        dfs.set_take_back(Box::new(|_| true));
+        dfs.set_invalidator(Box::new(|_| true));
         // The first query opens the watch stream.
         dfs.getattr(&ROOT, dir).await?;
         sleep(WARM_UP).await;
         // Listed names get a TTL only while a program looks up many names.
         let attr = dfs.lookup(&ROOT, dir, &below).await?;
         for _ in 0..16 {
-            dfs.lend_name(dir, &below, &attr, Duration::ZERO);
+            dfs.lease_name(dir, &below, &attr, Duration::ZERO);
         }
 
         mkdir(other, dir, "another").await?;
         ensure!(only_subdirectory(dfs, dir, &below).is_some(), "the mount has dropped the subdirectory's name");
-        ensure!(dfs.lend_listed_name(dir, &below, &attr, TTL).is_zero(), "the name can outlast a rename");
+        ensure!(dfs.lease_listed_name(dir, &below, &attr, TTL).is_zero(), "the name can outlast a rename");
 
         dfs.read_dir(&ROOT, dir, 0, 1000, true).await?;
-        ensure!(!dfs.lend_listed_name(dir, &below, &attr, TTL).is_zero(), "a watched name got no TTL");
+        ensure!(!dfs.lease_listed_name(dir, &below, &attr, TTL).is_zero(), "a watched name got no TTL");
         Ok(())
     });
 }

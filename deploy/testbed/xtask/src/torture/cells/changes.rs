@@ -96,14 +96,15 @@ fn change(run: &mut Run, bed: &Bed, turn: &Turn, ledger: &Ledger, figures: &mut 
     match change {
         Change::Decommission(node) => {
             let begun = Instant::now();
-            insist(bed, ["datanode", "decommission", node], || Ok(duty(bed, node)? != "serving"))?;
-            let under_way = || Ok(duty(bed, node)? == "decommissioning");
+            insist(bed, ["datanode", "decommission", node], || Ok(admin_state(bed, node)? != "serving"))?;
+            let under_way = || Ok(admin_state(bed, node)? == "decommissioning");
             kill_each(bed, turn, kills, figures, under_way)?;
-            let left = wait(&format!("{node} is decommissioned"), DEADLINE, || match duty(bed, node)?.as_str() {
-                "decommissioned" => Ok(true),
-                "decommissioning" => Ok(false),
-                other => bail!("{node} is {other}, and was to be decommissioned"),
-            });
+            let left =
+                wait(&format!("{node} is decommissioned"), DEADLINE, || match admin_state(bed, node)?.as_str() {
+                    "decommissioned" => Ok(true),
+                    "decommissioning" => Ok(false),
+                    other => bail!("{node} is {other}, and was to be decommissioned"),
+                });
             run.verdict.hold(Invariant::CallsEnd, left)?;
             let took = begun.elapsed();
             figures.drains.push(took);
@@ -111,39 +112,43 @@ fn change(run: &mut Run, bed: &Bed, turn: &Turn, ledger: &Ledger, figures: &mut 
             Ok(format!("empty after {:.1} s", took.as_secs_f64()))
         }
         Change::DecommissionCancelled(node) => {
-            insist(bed, ["datanode", "decommission", node], || Ok(duty(bed, node)? != "serving"))?;
+            insist(bed, ["datanode", "decommission", node], || Ok(admin_state(bed, node)? != "serving"))?;
             // Cancel at once, while the first victim is dead. Later, the decommission would already be complete.
             let (first, others) = kills.split_first().context("a change comes with a kill")?;
             let dies = bed.node(first)?;
-            figures.in_mid_change += u64::from(duty(bed, node)? == "decommissioning");
+            figures.in_mid_change += u64::from(admin_state(bed, node)? == "decommissioning");
             figures.kills += 1;
             let killed = process::kill(&bed.cluster, std::slice::from_ref(&dies))?;
-            let was = duty(bed, node)?;
+            let was = admin_state(bed, node)?;
             let taken_back =
-                insist(bed, ["datanode", "decommission", node, "--cancel"], || Ok(duty(bed, node)? == "serving"));
+                insist(
+                    bed,
+                    ["datanode", "decommission", node, "--cancel"],
+                    || Ok(admin_state(bed, node)? == "serving"),
+                );
             run.verdict.hold(Invariant::CallsEnd, taken_back)?;
             killed.undo()?;
             bed.cluster.wait_caught_up(DEADLINE)?;
             wait_until_live(bed, &dies)?;
             kill_each(bed, turn, others, figures, || Ok(false))?;
-            let now = duty(bed, node)?;
+            let now = admin_state(bed, node)?;
             ensure!(now == "serving", "{node} is {now}, and was put back into service");
             Ok(format!("taken back when {was}"))
         }
         Change::Maintenance(node) => {
             let order = ["datanode", "maintenance", node, "--for", MAINTENANCE];
-            insist(bed, order, || Ok(duty(bed, node)? == "maintenance"))?;
+            insist(bed, order, || Ok(admin_state(bed, node)? == "maintenance"))?;
             let away = process::kill(&bed.cluster, std::slice::from_ref(node))?;
             // That node is already dead, and the guarantee covers one failure at a time.
             let others: Vec<Target> = kills.iter().filter(|target| **target != named(node)).cloned().collect();
-            let killed = kill_each(bed, turn, &others, figures, || Ok(duty(bed, node)? == "maintenance"));
+            let killed = kill_each(bed, turn, &others, figures, || Ok(admin_state(bed, node)? == "maintenance"));
             ledger.go_on(10, DEADLINE)?;
             away.undo()?;
             killed?;
             wait_until_live(bed, node)?;
-            let duty_now = duty(bed, node)?;
-            ensure!(duty_now == "maintenance", "{node} is {duty_now}, and was to be in maintenance");
-            let serves = insist(bed, ["datanode", "recommission", node], || Ok(duty(bed, node)? == "serving"));
+            let admin_state_now = admin_state(bed, node)?;
+            ensure!(admin_state_now == "maintenance", "{node} is {admin_state_now}, and was to be in maintenance");
+            let serves = insist(bed, ["datanode", "recommission", node], || Ok(admin_state(bed, node)? == "serving"));
             run.verdict.hold(Invariant::CallsEnd, serves)?;
             Ok("away and back".to_owned())
         }
@@ -155,7 +160,7 @@ fn change(run: &mut Run, bed: &Bed, turn: &Turn, ledger: &Ledger, figures: &mut 
 /// Undoes what a change has left in place for the check: a decommissioned node returns to service.
 fn end(run: &mut Run, bed: &Bed, change: &Change) -> Result<()> {
     let Change::Decommission(node) = change else { return Ok(()) };
-    let serves = insist(bed, ["datanode", "recommission", node], || Ok(duty(bed, node)? == "serving"));
+    let serves = insist(bed, ["datanode", "recommission", node], || Ok(admin_state(bed, node)? == "serving"));
     run.verdict.hold(Invariant::CallsEnd, serves).map(drop)
 }
 
@@ -219,7 +224,7 @@ fn datanode(bed: &Bed, node: &str) -> Result<Value> {
     Ok(found)
 }
 
-pub fn duty(bed: &Bed, node: &str) -> Result<String> {
+pub fn admin_state(bed: &Bed, node: &str) -> Result<String> {
     Ok(datanode(bed, node)?["duty"].as_str().context("a datanode has a duty")?.to_owned())
 }
 

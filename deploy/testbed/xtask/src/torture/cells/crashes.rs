@@ -9,7 +9,7 @@ use dfs_cluster::fault::calls::crash_at;
 use dfs_cluster::fault::{Fault, process};
 use dfs_cluster::{Invariant, Ledger, OnError};
 
-use crate::torture::cells::changes::{duty, insist};
+use crate::torture::cells::changes::{admin_state, insist};
 use crate::torture::cells::fronts;
 use crate::torture::cells::kills::wait_until_live;
 use crate::torture::plan::{CRASHES_BETWEEN_CHECKS, CRASHING_MOUNT, During, Kind, Planned, Target, Turn, plan};
@@ -139,7 +139,7 @@ fn end(bed: &Bed, during: &During, dead: Option<Fault>) -> Result<()> {
     }
     match during {
         During::Decommission(node) => {
-            insist(bed, ["datanode", "recommission", node], || Ok(duty(bed, node)? == "serving")).map(drop)
+            insist(bed, ["datanode", "recommission", node], || Ok(admin_state(bed, node)? == "serving")).map(drop)
         }
         During::Repair(node) => wait_until_live(bed, node),
         During::Serving | During::Snapshots | During::Scrub | During::Compaction => Ok(()),

@@ -6,7 +6,7 @@ use dfs_proto::msg::meta::{NewNode, Op, Query};
 use proptest::prelude::*;
 
 use super::*;
-use crate::inspect::query::private_in_answer;
+use crate::inspect::query::delegated_in_answer;
 use crate::testing::{Rig, name, xattr_name};
 
 const ROOT: InodeId = InodeId::ROOT;
@@ -126,6 +126,6 @@ fn a_listing_reports_a_delegation_before_a_lack_of_permission() {
     let all = query(ROOT, &KeyRange::default(), Vec::new(), 9);
     assert_eq!(rig.query(all.clone()).unwrap_err().kind, ErrorKind::AccessDenied);
     rig.open_session();
-    let found = private_in_answer(&rig.state, rig.session, &all, &rig.query(all.clone())).unwrap();
+    let found = delegated_in_answer(&rig.state, rig.session, &all, &rig.query(all.clone())).unwrap();
     assert_eq!(found, [(delegated, mount)]);
 }

@@ -2,7 +2,7 @@ use dfs_proto::msg::gateway::Summary;
 use dfs_proto::msg::meta::{NewNode, Op};
 
 use super::*;
-use crate::inspect::query::private_in_answer;
+use crate::inspect::query::delegated_in_answer;
 use crate::testing::{Rig, kind_of, name, xattr_name};
 
 const ROOT: InodeId = InodeId::ROOT;
@@ -120,7 +120,7 @@ fn every_query_over_several_names_reports_the_delegations_that_it_meets() {
     rig.become_user(7, 7);
     let summary = Query::Summarize { inode: ROOT, rest: Vec::new(), removal: false };
     for query in [path("parent/d/f"), listing(parent, "", "", 9), listing(delegated, "", "", 9), summary] {
-        let found = private_in_answer(&rig.state, rig.session, &query, &rig.query(query.clone())).unwrap();
+        let found = delegated_in_answer(&rig.state, rig.session, &query, &rig.query(query.clone())).unwrap();
         assert_eq!(found, [(delegated, mount)], "{query:?}");
     }
 }

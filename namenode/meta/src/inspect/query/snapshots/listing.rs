@@ -7,8 +7,8 @@ use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, SnapshotId, XattrKin
 
 use super::unchanging;
 use crate::inspect::query::Asker;
-use crate::machine::past::Past;
 use crate::machine::permission::{self, EXECUTE, WRITE};
+use crate::machine::pre_images::SnapshotView;
 use crate::machine::tree;
 use crate::machine::tx::{Failure, refuse};
 use crate::state::rows::history::RootNameRow;
@@ -68,7 +68,7 @@ fn attr(view: &dyn View, directory: InodeId) -> Result<Attr, Failure> {
 }
 
 fn root(view: &dyn View, directory: InodeId, snapshot: SnapshotId) -> Result<Attr, Failure> {
-    Ok(tree::directory(&Past::at(view, snapshot)?, directory)?.attr(directory.in_snapshot(snapshot)))
+    Ok(tree::directory(&SnapshotView::at(view, snapshot)?, directory)?.attr(directory.in_snapshot(snapshot)))
 }
 
 fn missing() -> Failure {

@@ -12,7 +12,7 @@ use crate::state::rows::owners::{UsageRow, all_limits};
 use crate::testing::HOLDER;
 
 pub fn configure(rig: &mut Rig, directory: InodeId, change: OwnerChange) -> Option<ErrorKind> {
-    kind_of(rig.apply(Body::OwnerQuota { directory, change }))
+    kind_of(rig.apply(Command::OwnerQuota { directory, change }))
 }
 
 pub fn chown(rig: &mut Rig, inode: InodeId, uid: u32, gid: u32) -> Option<ErrorKind> {
@@ -82,7 +82,7 @@ fn chown_moves_the_usage_if_the_new_user_and_group_have_space() {
     let used =
         |rig: &Rig| [User(0), User(1), Group(8), Group(9)].map(|it| usage_of(&rig.state, top, it).unwrap().bytes);
     assert_eq!(used(&rig), [0, 11, 0, 11]);
-    rig.apply(Body::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
+    rig.apply(Command::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
     rig.unlink(top, "f", None).unwrap();
     assert_eq!(used(&rig), [0; 4]);
 }
@@ -130,7 +130,7 @@ fn limits_end_with_their_directory_and_return_with_an_administrators_restore() {
     let target = rig.mkdir(ROOT, "shared").inode;
     for (is_admin, expected) in [(false, Vec::new()), (true, limits)] {
         let restore = RestoreSettings { key: HOLDER, is_admin, caller: Caller::ROOT, source, target, with_quota: true };
-        rig.apply(Body::RestoreSettings(restore)).unwrap();
+        rig.apply(Command::RestoreSettings(restore)).unwrap();
         assert_eq!(all_limits(&rig.state, target).unwrap(), expected);
     }
 }

@@ -13,7 +13,7 @@ fn restricted(mut rig: Rig) -> (Rig, InodeId) {
     let scope = Scope { users: Users::Only { uid: 1000, gid: 1000 }, ..Scope::default() };
     let (name, subtree_path) = ("laptop".into(), String::new());
     let key = KeyInfo { id: KEY, name, role: Role::Client, scope, subtree_path, expires: None, temporary: false };
-    rig.apply(Body::RegisterKey(key)).unwrap();
+    rig.apply(Command::RegisterKey(key)).unwrap();
     rig.become_user(1000, 1000);
     reconnect(&mut rig);
     let team = limited(&mut rig, ROOT, "team", 10);
@@ -21,14 +21,14 @@ fn restricted(mut rig: Rig) -> (Rig, InodeId) {
 }
 
 fn reconnect(rig: &mut Rig) {
-    let opened = rig.apply(Body::OpenSession { description: String::new(), holder: KEY });
+    let opened = rig.apply(Command::OpenSession { description: String::new(), holder: KEY });
     let Ok(Reply::Session(grant)) = opened else { panic!("{opened:?}") };
     rig.session = grant.session;
 }
 
 fn step(rig: &mut Rig, op: Op) -> Option<ErrorKind> {
     let steps = vec![Step { at: rig.now(), caller: rig.caller.clone(), inode: None, op }];
-    kind_of(rig.op(Op::Sequence { steps }))
+    kind_of(rig.op(Op::Batch { steps }))
 }
 
 fn moved(from: (InodeId, &str), to: (InodeId, &str), mode: RenameMode) -> Op {
@@ -104,7 +104,7 @@ fn a_key_has_few_journals_under_quotas_even_in_new_sessions_from_rules_6() {
         let first = rig.session;
         reconnect(&mut rig);
         assert_eq!(begin_journal(&mut rig, team, "d"), refusal);
-        rig.apply(Body::ExpireSessions { sessions: vec![first] }).unwrap();
+        rig.apply(Command::ExpireSessions { sessions: vec![first] }).unwrap();
         assert_eq!([begin_journal(&mut rig, team, "e"), begin_journal(&mut rig, ROOT, "f")], [refusal, None]);
     }
 }

@@ -10,21 +10,21 @@ use super::*;
 use crate::inspect::purge::owners::beyond_owner_limits;
 use crate::inspect::purge::quotas::beyond_quota;
 use crate::machine::history::{Flush, schedules};
-use crate::machine::past::sweep::{Swept, needless};
+use crate::machine::pre_images::sweep::{Swept, needless};
 use crate::state::rows::retained::{self as retained_rows, next_recount};
 use crate::testing::HOLDER;
 
 fn rig_with(quota_history: u64) -> Rig {
     let mut rig = Rig::new();
     for (setting, value) in [(Setting::UserSnapshots, 1), (Setting::QuotaHistory, quota_history)] {
-        rig.apply(Body::SetSetting { setting, value }).unwrap();
+        rig.apply(Command::SetSetting { setting, value }).unwrap();
     }
     rig
 }
 
 fn request(rig: &mut Rig, is_admin: bool, directory: InodeId, change: SnapshotChange) -> Result<(), WireError> {
     let (key, caller, flush) = (HOLDER, rig.caller.clone(), Flush::default());
-    rig.apply(Body::ChangeSnapshot { key, is_admin, caller, directory, change, flush, call: None }).map(drop)
+    rig.apply(Command::ChangeSnapshot { key, is_admin, caller, directory, change, flush, call: None }).map(drop)
 }
 
 fn take_as(rig: &mut Rig, is_admin: bool, directory: InodeId) -> Result<SnapshotId, WireError> {
@@ -42,15 +42,15 @@ fn remove(rig: &mut Rig, directory: InodeId, snapshot: SnapshotId) {
     request(rig, true, directory, SnapshotChange::Remove { snapshot }).unwrap();
     let (keys, _) = needless(&rig.state, 1000, &mut Swept::default()).unwrap();
     let swept = rows::snapshots_row(&rig.state).unwrap().map(|row| row.removed);
-    rig.apply(Body::ForgetPast { keys, swept }).unwrap();
+    rig.apply(Command::ForgetPreImages { keys, swept }).unwrap();
     while next_recount(&rig.state).unwrap().is_some() {
-        rig.apply(Body::RecountSnapshots).unwrap();
+        rig.apply(Command::RecountSnapshots).unwrap();
     }
 }
 
 /// The bytes that the quota reports as used.
 fn charged(rig: &Rig, directory: InodeId) -> u64 {
-    governance(&rig.state, directory).unwrap().directories[0].usage.bytes
+    effective_policy(&rig.state, directory).unwrap().directories[0].usage.bytes
 }
 
 fn overwrite(rig: &mut Rig, file: InodeId, file_offset: u64, len: u32) {
@@ -188,7 +188,10 @@ fn the_usage_is_the_number_of_distinct_bytes_in_the_tree_and_its_snapshots() {
             }
             let mut bytes = bytes_below(&rig.state, team);
             for (directory, snapshot) in &taken {
-                bytes.extend(bytes_below(&crate::machine::past::Past::at(&rig.state, *snapshot).unwrap(), *directory));
+                bytes.extend(bytes_below(
+                    &crate::machine::pre_images::SnapshotView::at(&rig.state, *snapshot).unwrap(),
+                    *directory,
+                ));
             }
             assert_eq!(charged(&rig, team), bytes.len() as u64, "seed {seed}, step {step}");
         }
@@ -201,7 +204,7 @@ fn totals_stay_right_while_directories_with_snapshots_move_and_lose_their_quotas
     for seed in 1..=10 {
         let (mut rig, mut below) = (rig_with(1), dice(seed));
         become_mount(&mut rig);
-        rig.apply(Body::SetTrash(Trash { keep_s: 1000 * (seed % 2), min_age_s: 0 })).unwrap();
+        rig.apply(Command::SetTrash(Trash { keep_s: 1000 * (seed % 2), min_age_s: 0 })).unwrap();
         let (mut directories, mut taken) = (vec![ROOT], Vec::new());
         for _ in 0..150 {
             let ([from, to], [text, other]) =
@@ -221,7 +224,7 @@ fn totals_stay_right_while_directories_with_snapshots_move_and_lose_their_quotas
                 5..=7 => drop(rig.unlink(from, text, None).or_else(|_| rig.rmdir(from, text))),
                 8 | 9 => {
                     let quota = Quota { bytes: [None, Some(50), Some(1000)][below(3)], files: None };
-                    drop(rig.apply(Body::Domain(DomainCommand::SetQuota { directory: from, quota })));
+                    drop(rig.apply(Command::Domain(DomainCommand::SetQuota { directory: from, quota })));
                 }
                 10 | 11 => taken.extend(take_as(&mut rig, false, from).ok().map(|snapshot| (from, snapshot))),
                 12 if !taken.is_empty() => {
@@ -232,14 +235,14 @@ fn totals_stay_right_while_directories_with_snapshots_move_and_lose_their_quotas
             }
         }
         taken.into_iter().for_each(|(directory, snapshot)| remove(&mut rig, directory, snapshot));
-        rig.apply(Body::RecountSnapshots).unwrap();
+        rig.apply(Command::RecountSnapshots).unwrap();
         finish_walks(&mut rig);
         assert_eq!(retained_rows::counted_roots(&rig.state, 1), Ok(Vec::new()), "seed {seed}");
     }
 }
 
 fn with_trash(mut rig: Rig) -> Rig {
-    rig.apply(Body::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
+    rig.apply(Command::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
     rig
 }
 
@@ -252,10 +255,10 @@ fn discard(rig: &mut Rig, directory: InodeId, len: u32) -> InodeId {
 /// Purges as the leader does, and returns which of the files remain in the trash.
 fn purge<const N: usize>(rig: &mut Rig, files: [InodeId; N]) -> [bool; N] {
     while let Some(found) = beyond_quota(&rig.state, rig.now(), InodeId(0)).unwrap() {
-        rig.apply(Body::EmptyTrash { entries: found.entries }).unwrap();
+        rig.apply(Command::EmptyTrash { entries: found.entries }).unwrap();
     }
     while let entries @ [_, ..] = &beyond_owner_limits(&rig.state, rig.now()).unwrap()[..] {
-        rig.apply(Body::EmptyTrash { entries: entries.to_vec() }).unwrap();
+        rig.apply(Command::EmptyTrash { entries: entries.to_vec() }).unwrap();
     }
     files.map(|file| rig.try_attr(file).is_ok_and(|attr| attr.nlink > 0))
 }

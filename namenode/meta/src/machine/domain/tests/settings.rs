@@ -4,7 +4,7 @@ use dfs_proto::msg::policy::Storage;
 
 use super::*;
 use crate::machine::domain::settings::{RestoreSettings, in_snapshot};
-use crate::machine::past::sweep::{Swept, needless};
+use crate::machine::pre_images::sweep::{Swept, needless};
 use crate::testing::HOLDER;
 
 fn saved_limit(rig: &Rig, directory: InodeId, root: InodeId) -> Option<u64> {
@@ -26,11 +26,11 @@ fn each_snapshot_has_the_quota_of_its_time_until_it_is_removed() {
     for (removed, text) in ["0", "1", "2"].into_iter().enumerate() {
         let limits: Vec<_> = roots[removed..].iter().map(|root| saved_limit(&rig, team, *root)).collect();
         assert_eq!(limits, [None, Some(10), Some(20)][removed..]);
-        rig.apply(Body::RemoveSnapshot { name: name(text) }).unwrap();
+        rig.apply(Command::RemoveSnapshot { name: name(text) }).unwrap();
         let (keys, _) = needless(&rig.state, 1000, &mut Swept::default()).unwrap();
-        rig.apply(Body::ForgetPast { keys, swept: Some(removed as u64 + 1) }).unwrap();
+        rig.apply(Command::ForgetPreImages { keys, swept: Some(removed as u64 + 1) }).unwrap();
     }
-    assert!(rig.state.rows().all(|(table, ..)| table != Table::Past));
+    assert!(rig.state.rows().all(|(table, ..)| table != Table::PreImages));
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn an_owner_restores_all_but_a_storage_class_and_only_to_a_new_directory() {
     let [team, old] = [limited(&mut rig, ROOT, "team", 10), rig.mkdir(ROOT, "old").inode];
     let storage = Some(Storage { class: Some("ssd".parse().unwrap()), then: None });
     let policy = Policy { replication: Some(2), coding: None, storage };
-    rig.apply(Body::Domain(DomainCommand::SetPolicy { directory: team, policy: policy.clone() })).unwrap();
+    rig.apply(Command::Domain(DomainCommand::SetPolicy { directory: team, policy: policy.clone() })).unwrap();
     let source = team.in_snapshot(rig.snapshot_root("s").snapshot().unwrap().0);
     rig.rmdir(ROOT, "team").unwrap();
     let [first, second, third] = ["a", "b", "c"].map(|text| rig.mkdir(ROOT, text).inode);
@@ -62,7 +62,7 @@ fn an_owner_restores_all_but_a_storage_class_and_only_to_a_new_directory() {
         let caller = Caller { uid, ..Caller::ROOT };
         let command = RestoreSettings { key: HOLDER, is_admin, caller, source, target, with_quota: true };
         assert_eq!(command.plan(&rig.state).unwrap().unwrap().is_incomplete, is_incomplete);
-        rig.apply(Body::RestoreSettings(command)).unwrap();
+        rig.apply(Command::RestoreSettings(command)).unwrap();
         let found = rows::domain(&rig.state, target).unwrap().map(|row| (row.quota.bytes, row.policy));
         assert_eq!(found, expected.map(|policy| (Some(10), policy)));
     }

@@ -8,9 +8,9 @@ use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, SessionId, Timestamp};
 
 use super::{check_period, hold, lock, period_s, release, unlock, update};
 use crate::machine::apply::Client;
+use crate::machine::delegated::{self, Touched};
 use crate::machine::locked::is_version;
 use crate::machine::ops::{lease, publish};
-use crate::machine::private::{self, Touched};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{links, tree};
 use crate::state::rows;
@@ -92,7 +92,7 @@ fn prepare(tx: &mut Tx<'_>, file: InodeId) -> Result<(), Failure> {
         return invalid("the file is in a snapshot; lock the snapshot instead");
     }
     if let Some((inode, holder)) = delegations(tx.view(), file)?.first() {
-        return Err(private::refusal(*inode, *holder));
+        return Err(delegated::refusal(*inode, *holder));
     }
     let row = tree::live_inode(tx.view(), file)?;
     if row.kind() != FileKind::File {
@@ -121,7 +121,7 @@ pub fn delegations(view: &dyn View, file: InodeId) -> Result<Vec<(InodeId, Sessi
             break;
         }
     }
-    private::in_the_way(view, rows::RECLAIM_QUEUE, &Touched { inodes, ..Touched::default() })
+    delegated::in_the_way(view, rows::RECLAIM_QUEUE, &Touched { inodes, ..Touched::default() })
 }
 
 /// Whether a client that has the file open could have buffered writes to it.

@@ -8,9 +8,9 @@ use dfs_proto::{Caller, ErrorKind, InodeId, XattrValue, codec};
 
 use super::{unlock, update};
 use crate::machine::apply::{Client, Knowledge};
+use crate::machine::delegated::{self, Touched};
 use crate::machine::locked::{is_version, require_unlocked};
 use crate::machine::ops::unlink;
-use crate::machine::private::{self, Touched};
 use crate::machine::reserved::{S3_EXPIRED, S3_RELEASED, record};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{links, rules, tree};
@@ -39,7 +39,7 @@ pub(crate) fn delete<'v>(
     if let Some((parent, name)) = links::first_name(tx.view(), file)? {
         // The leader recalls only what the operation names. The gateway's next attempt recalls these.
         let touched = Touched { inodes: vec![parent, file], ..Touched::default() };
-        if !private::in_the_way(tx.view(), client.session, &touched)?.is_empty() {
+        if !delegated::in_the_way(tx.view(), client.session, &touched)?.is_empty() {
             return Err(refuse(ErrorKind::Stale, "the bucket's history is delegated"));
         }
         let root = Client { caller: &Caller::ROOT, knowledge: Some(Knowledge::UNDECIDED), qualifier: None, ..*client };

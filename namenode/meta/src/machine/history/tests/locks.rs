@@ -16,7 +16,7 @@ const FAR_FUTURE_S: i64 = 1 << 40;
 
 fn protect(rig: &mut Rig, key: NodeId, change: ProtectionChange) -> Option<ErrorKind> {
     let command = Protect { key, is_admin: key == HOLDER, caller: rig.caller.clone(), agreed: rig.now(), change };
-    kind_of(rig.apply(Body::Protect(command)))
+    kind_of(rig.apply(Command::Protect(command)))
 }
 
 fn locked(rig: &mut Rig, directory: InodeId, text: &str) -> SnapshotRef {
@@ -32,7 +32,7 @@ fn remove(rig: &mut Rig, (directory, snapshot): SnapshotRef) -> Option<ErrorKind
 /// Each tick claims far more time than the ten seconds that it gets.
 fn tick(rig: &mut Rig, secs: i64, count: usize) {
     for _ in 0..count {
-        apply_at(rig, secs, Body::TickLocks { to_ms: u64::MAX });
+        apply_at(rig, secs, Command::TickLocks { to_ms: u64::MAX });
     }
 }
 
@@ -44,13 +44,13 @@ fn a_lock_ends_only_when_both_its_date_and_its_period_have_passed() {
     let short = Lock { snapshot, end: AfterSeconds(1), mode: None };
     let agreed = Timestamp { secs: FAR_FUTURE_S - 1, nanos: 0 };
     let command = Protect { key: HOLDER, is_admin: true, caller: Caller::ROOT, agreed, change: short };
-    rig.apply(Body::Protect(command)).unwrap();
+    rig.apply(Command::Protect(command)).unwrap();
     for (secs, ticks, refusal) in [(FAR_FUTURE_S, 12, REFUSED), (0, 5, REFUSED), (FAR_FUTURE_S, 1, None)] {
         tick(&mut rig, secs, ticks);
         let rename = SnapshotChange::Rename { snapshot: snapshot.1, name: name("b") };
         assert_eq!(kind_of(change(&mut rig, HOLDER, ours, rename)), refusal);
         assert_eq!(remove(&mut rig, snapshot), refusal);
-        assert_eq!(kind_of(rig.apply(Body::RemoveSnapshot { name: name("whole") })), refusal);
+        assert_eq!(kind_of(rig.apply(Command::RemoveSnapshot { name: name("whole") })), refusal);
     }
     assert_eq!(lock_clock(&rig.state).unwrap().locks, 0);
 }
@@ -118,13 +118,13 @@ fn a_schedule_expires_its_snapshots_only_after_their_locks() {
     }
     assert_eq!(kind_of(change(&mut rig, KEY, ours, SnapshotChange::Schedule(Retention::default()))), REFUSED);
     for hour in 1..=3 {
-        let take = Body::TakeScheduled { name: name(&format!("auto-{hour}")), flush: Flush::default() };
+        let take = Command::TakeScheduled { name: name(&format!("auto-{hour}")), flush: Flush::default() };
         apply_at(&mut rig, hour * 3600, take);
     }
     for (ticks, left) in [(1, 6), (3, 2)] {
         tick(&mut rig, FAR_FUTURE_S, ticks);
         for directory in schedules::expiring(&rig.state).unwrap() {
-            rig.apply(Body::ExpireSnapshots { directory }).unwrap();
+            rig.apply(Command::ExpireSnapshots { directory }).unwrap();
         }
         assert_eq!(list(&rig, HOLDER).len(), left);
     }
@@ -139,10 +139,10 @@ fn a_compliance_lock_keeps_two_replicas_and_the_certificates_of_their_datanodes(
     rig.set_attr(file, SetAttr { replication: Some(1), ..SetAttr::default() }).unwrap();
     let row = rows::chunk(&rig.state, chunk).unwrap().unwrap();
     assert_eq!(row.target, 2);
-    assert_eq!(kind_of(rig.apply(Body::RevokeKey { client: row.replicas[0] })), REFUSED);
-    rig.apply(Body::RevokeKey { client: KEY }).unwrap();
+    assert_eq!(kind_of(rig.apply(Command::RevokeKey { client: row.replicas[0] })), REFUSED);
+    rig.apply(Command::RevokeKey { client: KEY }).unwrap();
     tick(&mut rig, FAR_FUTURE_S, 13);
-    rig.apply(Body::RevokeKey { client: row.replicas[0] }).unwrap();
+    rig.apply(Command::RevokeKey { client: row.replicas[0] }).unwrap();
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn an_administrator_restores_a_schedule_with_the_lock_period_of_the_snapshot() {
         let target = rig.mkdir(ROOT, &is_admin.to_string()).inode;
         let restore = RestoreSettings { key: HOLDER, is_admin, caller: Caller::ROOT, source, target, with_quota: true };
         assert_eq!(restore.plan(&rig.state).unwrap().unwrap().is_incomplete, !is_admin);
-        rig.apply(Body::RestoreSettings(restore)).unwrap();
+        rig.apply(Command::RestoreSettings(restore)).unwrap();
         assert_eq!(rows::get(&rig.state, &ScheduleLockRow::key(target)).unwrap().map(|row| row.0), expected);
     }
 }

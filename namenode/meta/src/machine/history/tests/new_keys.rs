@@ -8,7 +8,7 @@ use crate::inspect::query::{self, Asker};
 const NEW_KEY: NodeId = NodeId(KEY.0 + 1);
 
 fn open_session(rig: &mut Rig, holder: NodeId) -> SessionId {
-    let opened = rig.apply(Body::OpenSession { description: String::new(), holder });
+    let opened = rig.apply(Command::OpenSession { description: String::new(), holder });
     let Ok(Reply::Session(grant)) = opened else { panic!("{opened:?}") };
     grant.session
 }
@@ -25,7 +25,7 @@ fn leave_history(rig: &mut Rig, ours: InodeId, text: &str) -> (InodeId, Snapshot
 fn a_new_key_reaches_no_earlier_snapshot_trash_or_change() {
     for is_private in [false, true] {
         let (mut rig, ours, _) = tenants();
-        rig.apply(Body::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
+        rig.apply(Command::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
         set(&mut rig, Setting::ChangeFeedHours, 1);
         set(&mut rig, Setting::PrivateHistory, is_private.into());
         let mut cursor = None;
@@ -33,7 +33,7 @@ fn a_new_key_reaches_no_earlier_snapshot_trash_or_change() {
         rig.session = open_session(&mut rig, KEY);
         let (old_file, old) = leave_history(&mut rig, ours, "old");
         let key = KeyInfo { id: NEW_KEY, ..rows::key_info(&rig.state, KEY).unwrap().unwrap() };
-        rig.apply(Body::RegisterKey(key)).unwrap();
+        rig.apply(Command::RegisterKey(key)).unwrap();
         let (new_file, new) = leave_history(&mut rig, ours, "new");
         let expected = &["old", "new"].map(name)[usize::from(is_private)..];
 

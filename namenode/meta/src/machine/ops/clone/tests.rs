@@ -3,7 +3,7 @@ use dfs_proto::msg::meta::Op;
 use dfs_proto::{Attr, SetAttr, WireError};
 
 use super::*;
-use crate::machine::command::Command;
+use crate::machine::command::StampedCommand;
 use crate::machine::usage::PIECE_EXTENTS_MAX;
 use crate::state::rows::ChunkFileRow;
 use crate::testing::{Rig, Watched, kind_of};
@@ -83,7 +83,7 @@ fn a_chunk_that_another_session_has_open_is_shared_and_outlives_the_source() {
     let b = rig.create(InodeId::ROOT, "b").inode;
     assert_eq!(clone(&mut rig, (a, 0), (b, 0), 60).unwrap().1, 60);
     rig.unlink(InodeId::ROOT, "a", None).unwrap();
-    rig.apply(crate::machine::command::Body::ExpireSessions { sessions: vec![writer] }).unwrap();
+    rig.apply(crate::machine::command::Command::ExpireSessions { sessions: vec![writer] }).unwrap();
     assert_eq!(crate::state::rows::chunk(&rig.state, open).unwrap().unwrap().live_bytes, 60);
 }
 
@@ -105,7 +105,7 @@ fn before_rules_4_a_clone_stops_at_a_chunk_that_another_session_has_open() {
     let (attr, done) = clone(&mut rig, (a, 50), (c, 50), 50).unwrap();
     assert_eq!((done, attr.version), (0, version));
     // The writer ends: its chunk is sealed.
-    rig.apply(crate::machine::command::Body::ExpireSessions { sessions: vec![session] }).unwrap();
+    rig.apply(crate::machine::command::Command::ExpireSessions { sessions: vec![session] }).unwrap();
     assert_eq!(clone(&mut rig, (a, 40), (c, 40), 60).unwrap().1, 60);
 }
 
@@ -154,9 +154,9 @@ fn a_clone_over_a_fragmented_file_does_not_scan_it_for_each_extent() {
         }
         let (source_grant, grant, len) = (rig.grant(source), rig.grant(inode), 10 * extents as u64);
         let op = Op::CloneRange { source, source_grant, source_offset: 0, inode, grant, offset: 0, len };
-        let command = Command { now: rig.attr(inode).ctime, body: rig.client(op, Vec::new()) };
+        let stamped = StampedCommand { now: rig.attr(inode).ctime, command: rig.client(op, Vec::new()) };
         let watched = Watched::new(&rig.state);
-        assert!(crate::apply(&watched, &[command]).unwrap().outcomes[0].is_ok());
+        assert!(crate::apply(&watched, &[stamped]).unwrap().outcomes[0].is_ok());
         let scans = watched.ends.borrow().iter().filter(|end| end.starts_with(&inode.0.to_be_bytes())).count();
         (scans, watched.rows.get())
     };

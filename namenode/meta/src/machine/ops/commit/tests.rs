@@ -2,7 +2,7 @@ use dfs_proto::msg::meta::Op;
 use dfs_proto::{Epoch, NodeId, SetAttr, WireError};
 
 use super::*;
-use crate::machine::command::{Body, Event};
+use crate::machine::command::{Command, Event};
 use crate::testing::{NODES, Rig, kind_of};
 
 fn chunk_commit(chunk: ChunkId, len: u32, nodes: &[NodeId], seal: bool) -> ChunkCommit {
@@ -129,7 +129,7 @@ fn a_writer_that_was_given_up_commits_nothing_more() {
     let file = rig.create(InodeId::ROOT, "a").inode;
     let chunk = rig.allocate(1)[0];
     rig.commit_at(file, chunk, 0, 50, false).unwrap();
-    rig.apply(Body::ExpireSessions { sessions: vec![rig.session] }).unwrap();
+    rig.apply(Command::ExpireSessions { sessions: vec![rig.session] }).unwrap();
     let late = commit(&mut rig, vec![chunk_commit(chunk, 60, &NODES[..3], false)], vec![]);
     assert_eq!(kind_of(late), Some(ErrorKind::SessionExpired));
     assert_eq!(chunk_row(&rig, chunk).unwrap().len, 50);

@@ -4,8 +4,8 @@ use dfs_proto::settings::Setting;
 use dfs_proto::{Epoch, SessionId};
 
 use super::*;
-use crate::machine::command::{Body, Event};
-use crate::machine::private::{self, Touched};
+use crate::machine::command::{Command, Event};
+use crate::machine::delegated::{self, Touched};
 use crate::testing::{NODES, Rig, kind_of, name};
 
 /// A file of 500 bytes with an empty journal.
@@ -32,16 +32,16 @@ fn roll_forward(
     version: u64,
     extents: Vec<Extent>,
 ) -> Option<ErrorKind> {
-    kind_of(rig.apply(Body::RollForward { inode, chunk, version, extents, mtime: None }))
+    kind_of(rig.apply(Command::RollForward { inode, chunk, version, extents, mtime: None }))
 }
 
-fn delegations(value: u64) -> Body {
-    Body::SetSetting { setting: Setting::DirectoryDelegations, value }
+fn delegations(value: u64) -> Command {
+    Command::SetSetting { setting: Setting::DirectoryDelegations, value }
 }
 
 fn expire(rig: &mut Rig) -> SessionId {
     let session = rig.session;
-    rig.apply(Body::ExpireSessions { sessions: vec![session] }).unwrap();
+    rig.apply(Command::ExpireSessions { sessions: vec![session] }).unwrap();
     session
 }
 
@@ -54,20 +54,20 @@ fn a_file_with_a_journal_is_its_sessions_alone_until_it_is_shared() {
     rig.open_session();
     let other = rig.session;
 
-    let in_the_way = |rig: &Rig, touched: &Touched<'_>| private::in_the_way(&rig.state, other, touched).unwrap();
+    let in_the_way = |rig: &Rig, touched: &Touched<'_>| delegated::in_the_way(&rig.state, other, touched).unwrap();
     let named = name("a");
     for query in [Query::GetAttr { inode }, Query::Lookup { parent: InodeId::ROOT, name: named.clone() }] {
         assert_eq!(in_the_way(&rig, &Touched::by_query(&query)), [(inode, owner)]);
     }
     let files = vec![rig.file_commit(inode, vec![])];
-    assert_eq!(kind_of(rig.op(Op::Commit { chunks: vec![], files })), Some(ErrorKind::Private));
-    assert_eq!(kind_of(rig.chmod(inode, 0o644)), Some(ErrorKind::Private));
-    assert_eq!(kind_of(rig.unlink(InodeId::ROOT, "a", None)), Some(ErrorKind::Private));
-    rig.op(Op::Share { inodes: vec![inode] }).unwrap();
-    assert_eq!(kind_of(rig.chmod(inode, 0o644)), Some(ErrorKind::Private), "it is not this session's to share");
+    assert_eq!(kind_of(rig.op(Op::Commit { chunks: vec![], files })), Some(ErrorKind::Delegated));
+    assert_eq!(kind_of(rig.chmod(inode, 0o644)), Some(ErrorKind::Delegated));
+    assert_eq!(kind_of(rig.unlink(InodeId::ROOT, "a", None)), Some(ErrorKind::Delegated));
+    rig.op(Op::Undelegate { inodes: vec![inode] }).unwrap();
+    assert_eq!(kind_of(rig.chmod(inode, 0o644)), Some(ErrorKind::Delegated), "it is not this session's to share");
 
     rig.session = owner;
-    rig.op(Op::Share { inodes: vec![inode] }).unwrap();
+    rig.op(Op::Undelegate { inodes: vec![inode] }).unwrap();
     rig.session = other;
     rig.chmod(inode, 0o644).unwrap();
 }
@@ -81,11 +81,11 @@ fn a_commit_that_was_refused_for_a_journal_stays_refused() {
     rig.open_session();
     let files = vec![rig.file_commit(inode, vec![])];
     let commit = rig.client(Op::Commit { chunks: vec![], files }, vec![]);
-    assert_eq!(kind_of(rig.apply(commit.clone())), Some(ErrorKind::Private));
+    assert_eq!(kind_of(rig.apply(commit.clone())), Some(ErrorKind::Delegated));
     let other = std::mem::replace(&mut rig.session, owner);
-    rig.op(Op::Share { inodes: vec![inode] }).unwrap();
+    rig.op(Op::Undelegate { inodes: vec![inode] }).unwrap();
     rig.session = other;
-    assert_eq!(kind_of(rig.apply(commit)), Some(ErrorKind::Private));
+    assert_eq!(kind_of(rig.apply(commit)), Some(ErrorKind::Delegated));
 }
 
 #[test]
@@ -101,14 +101,14 @@ fn a_journal_is_an_empty_chunk_and_a_file_has_one() {
 }
 
 #[test]
-fn who_remembers_a_file_hears_that_it_has_a_journal() {
+fn who_caches_a_file_hears_that_it_has_a_journal() {
     let mut rig = Rig::new();
     let inode = rig.write_new(InodeId::ROOT, "a", 500);
     let chunk = rig.allocate(1)[0];
     let grant = rig.grant(inode);
-    let body = rig.client(Op::BeginJournal { inode, grant, chunk }, vec![]);
-    let command = rig.command(body);
-    assert_eq!(crate::machine::apply(&rig.state, &[command]).unwrap().changed, [vec![inode]]);
+    let command = rig.client(Op::BeginJournal { inode, grant, chunk }, vec![]);
+    let stamped = rig.command(command);
+    assert_eq!(crate::machine::apply(&rig.state, &[stamped]).unwrap().changed, [vec![inode]]);
 }
 
 #[test]
@@ -117,13 +117,13 @@ fn what_a_session_has_left_in_a_journal_comes_into_the_file_and_then_others_see_
     let (inode, chunk) = with_journal(&mut rig);
     let version = rig.attr(inode).version;
     let extents = vec![extent(100, chunk, 40, 10), extent(700, chunk, 90, 10)];
-    assert_eq!(roll_forward(&mut rig, inode, chunk, version, extents.clone()), Some(ErrorKind::Private));
+    assert_eq!(roll_forward(&mut rig, inode, chunk, version, extents.clone()), Some(ErrorKind::Delegated));
     let ended = expire(&mut rig);
     assert!(rig.events.contains(&Event::JournalLeft));
     let row = rows::chunk(&rig.state, chunk).unwrap().unwrap();
     assert_eq!((row.state, row.len), (ChunkState::Open { session: ended }, 0), "nobody knows yet where it ends");
     rig.open_session();
-    assert_eq!(kind_of(rig.chmod(inode, 0o600)), Some(ErrorKind::Private));
+    assert_eq!(kind_of(rig.chmod(inode, 0o600)), Some(ErrorKind::Delegated));
 
     assert_eq!(roll_forward(&mut rig, inode, chunk, version + 1, extents.clone()), Some(ErrorKind::Stale));
     assert_eq!(roll_forward(&mut rig, inode, chunk, version, extents.clone()), None);
@@ -163,7 +163,7 @@ fn a_journal_goes_with_its_file() {
             rig.release(inode);
         }
         expire(&mut rig);
-        rig.apply(Body::Reclaim { inodes: vec![inode], extents_max: 99 }).unwrap();
+        rig.apply(Command::Reclaim { inodes: vec![inode], extents_max: 99 }).unwrap();
         assert_eq!((rows::journals(&rig.state).unwrap(), rows::chunk(&rig.state, chunk).unwrap()), (vec![], None));
     }
 }
@@ -192,8 +192,8 @@ fn delegations_without_a_journal_exclude_other_sessions_and_end_after_their_own(
     }
     let owner = rig.session;
     rig.open_session();
-    assert_eq!(kind_of(begin(&mut rig, files[0], ChunkId::NONE)), Some(ErrorKind::Private));
-    rig.apply(Body::ExpireSessions { sessions: vec![owner] }).unwrap();
+    assert_eq!(kind_of(begin(&mut rig, files[0], ChunkId::NONE)), Some(ErrorKind::Delegated));
+    rig.apply(Command::ExpireSessions { sessions: vec![owner] }).unwrap();
     assert_eq!(roll_forward(&mut rig, files[0], ChunkId::NONE, 0, Vec::new()), None);
     begin(&mut rig, files[0], ChunkId::NONE).unwrap();
 }
@@ -204,8 +204,8 @@ fn a_leased_journal_blocks_its_own_session_which_cannot_discard_it_after_a_revoc
     let (inode, chunk) = (rig.write_new(InodeId::ROOT, "a", 500), rig.allocate(1)[0]);
     let begin = |rig: &mut Rig| {
         let op = Op::BeginJournal { inode, grant: rig.grant(inode), chunk };
-        let body = Box::new(rig.client(op, vec![]));
-        kind_of(rig.apply(Body::Qualified { qualifier: Qualifier::Leased, body }))
+        let command = Box::new(rig.client(op, vec![]));
+        kind_of(rig.apply(Command::Qualified { qualifier: Qualifier::Leased, command }))
     };
     let commit = |rig: &mut Rig| {
         let files = vec![rig.file_commit(inode, vec![])];
@@ -217,12 +217,12 @@ fn a_leased_journal_blocks_its_own_session_which_cannot_discard_it_after_a_revoc
     assert_eq!(begin(&mut rig), Some(ErrorKind::NotPermitted));
     lease(&mut rig, LeaseChange::Open { epoch }).unwrap();
     assert_eq!((begin(&mut rig), commit(&mut rig)), (None, None));
-    assert_eq!(kind_of(lease(&mut rig, LeaseChange::Recover)), Some(ErrorKind::Private));
-    assert_eq!(kind_of(rig.unlink(InodeId::ROOT, "a", None)), Some(ErrorKind::Private));
+    assert_eq!(kind_of(lease(&mut rig, LeaseChange::Recover)), Some(ErrorKind::Delegated));
+    assert_eq!(kind_of(rig.unlink(InodeId::ROOT, "a", None)), Some(ErrorKind::Delegated));
 
-    rig.apply(Body::RevokeJournal { inode, chunk }).unwrap();
-    rig.op(Op::Share { inodes: vec![inode] }).unwrap();
-    assert_eq!(commit(&mut rig), Some(ErrorKind::Private));
+    rig.apply(Command::RevokeJournal { inode, chunk }).unwrap();
+    rig.op(Op::Undelegate { inodes: vec![inode] }).unwrap();
+    assert_eq!(commit(&mut rig), Some(ErrorKind::Delegated));
     let seal = ChunkCommit { chunk, epoch: Epoch::FIRST, len: 0, replicas: NODES[..3].to_vec(), seal: true };
     assert_eq!(kind_of(rig.op(Op::Commit { chunks: vec![seal], files: vec![] })), Some(ErrorKind::StaleEpoch));
     assert_eq!(roll_forward(&mut rig, inode, chunk, attr.version, vec![extent(500, chunk, 40, 10)]), None);

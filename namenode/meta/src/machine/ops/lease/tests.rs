@@ -3,7 +3,7 @@ use dfs_proto::msg::meta::Op;
 use dfs_proto::{SetAttr, WireError};
 
 use super::*;
-use crate::machine::command::Body;
+use crate::machine::command::Command;
 use crate::state::view::Table;
 use crate::testing::{Rig, kind_of, name};
 
@@ -37,7 +37,7 @@ fn write(rig: &mut Rig, inode: InodeId) -> Option<ErrorKind> {
 }
 
 fn pass_seconds(rig: &mut Rig, seconds: usize) {
-    rig.apply_batch(vec![Body::CheckState; seconds]);
+    rig.apply_batch(vec![Command::CheckState; seconds]);
 }
 
 fn lease_rows(rig: &Rig) -> usize {
@@ -159,7 +159,7 @@ fn from_rules_6_on_removing_an_open_file_ends_its_lease() {
 #[test]
 fn a_file_that_moves_into_the_trash_loses_its_lease() {
     let mut rig = Rig::new();
-    rig.apply(Body::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
+    rig.apply(Command::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
     let (inode, _) = create(&mut rig, "f", false, "h").unwrap();
     rig.unlink(ROOT, "f", None).unwrap();
     assert_eq!(release(&mut rig, inode, "h"), Some(ErrorKind::NotPermitted));

@@ -1,8 +1,8 @@
 use dfs_proto::msg::meta::{Answer, LockMode, Op, Query};
 
 use super::*;
-use crate::machine::command::Body;
-use crate::machine::private::{self, Touched};
+use crate::machine::command::Command;
+use crate::machine::delegated::{self, Touched};
 use crate::testing::{Rig, kind_of};
 
 fn claim(number: u64, first: u64, last: u64, mode: LockMode) -> LockClaim {
@@ -71,7 +71,7 @@ fn locks_go_with_their_session_however_it_ends() {
         }
         match in_order {
             true => rig.op(Op::CloseSession).map(|_| ()).unwrap(),
-            false => rig.apply(Body::ExpireSessions { sessions: vec![a] }).map(|_| ()).unwrap(),
+            false => rig.apply(Command::ExpireSessions { sessions: vec![a] }).map(|_| ()).unwrap(),
         }
         assert!(rig.events.contains(&Event::LocksReleased(file)));
         assert!(rows::locks(&rig.state, file).unwrap().is_empty());
@@ -95,10 +95,10 @@ fn locks_go_with_their_inode() {
 fn a_late_duplicate_of_a_lock_does_not_lock_again() {
     let (mut rig, file, [a, _]) = rig();
     rig.session = a;
-    let body = rig.client(Op::Lock { inode: file, claim: claim(1, 0, 9, LockMode::Exclusive) }, Vec::new());
-    rig.apply(body.clone()).unwrap();
+    let command = rig.client(Op::Lock { inode: file, claim: claim(1, 0, 9, LockMode::Exclusive) }, Vec::new());
+    rig.apply(command.clone()).unwrap();
     unlock(&mut rig, file, claim(1, 0, 9, LockMode::Exclusive));
-    rig.apply(body).unwrap();
+    rig.apply(command).unwrap();
     assert!(rows::locks(&rig.state, file).unwrap().is_empty());
 }
 
@@ -147,14 +147,14 @@ fn a_delegation_takes_the_sessions_own_locks_over_and_keeps_other_sessions_out_u
         assert_eq!(held, [LockClaim::DELEGATION]);
         assert_eq!(rows::session_locks(&rig.state, a, ALL_INODES).unwrap(), 1);
     }
-    assert_eq!(lock_as(&mut rig, b, file, mine), Some(ErrorKind::Private));
-    assert_eq!(lock_as(&mut rig, b, file, LockClaim::DELEGATION), Some(ErrorKind::Private));
+    assert_eq!(lock_as(&mut rig, b, file, mine), Some(ErrorKind::Delegated));
+    assert_eq!(lock_as(&mut rig, b, file, LockClaim::DELEGATION), Some(ErrorKind::Delegated));
     let test = Query::TestLock { inode: file, claim: mine };
     let touched = Touched::by_query(&test);
-    assert_eq!(private::in_the_way(&rig.state, b, &touched).unwrap(), [(file, a)]);
-    assert_eq!(private::in_the_way(&rig.state, a, &touched).unwrap(), []);
+    assert_eq!(delegated::in_the_way(&rig.state, b, &touched).unwrap(), [(file, a)]);
+    assert_eq!(delegated::in_the_way(&rig.state, a, &touched).unwrap(), []);
     // The lock delegation does not block other uses of the file.
-    assert_eq!(private::in_the_way(&rig.state, b, &Touched::by_query(&Query::GetAttr { inode: file })).unwrap(), []);
+    assert_eq!(delegated::in_the_way(&rig.state, b, &Touched::by_query(&Query::GetAttr { inode: file })).unwrap(), []);
 
     // To return the delegation, the session first records its programs' locks, and then releases the delegation itself.
     assert_eq!(lock_as(&mut rig, a, file, claim(2, 5, 5, LockMode::Exclusive)), None);
@@ -167,7 +167,7 @@ fn a_delegation_takes_the_sessions_own_locks_over_and_keeps_other_sessions_out_u
 fn a_delegation_goes_with_its_session() {
     let (mut rig, file, [a, b]) = rig();
     assert_eq!(lock_as(&mut rig, a, file, LockClaim::DELEGATION), None);
-    rig.apply(Body::ExpireSessions { sessions: vec![a] }).unwrap();
+    rig.apply(Command::ExpireSessions { sessions: vec![a] }).unwrap();
     assert_eq!(lock_as(&mut rig, b, file, LockClaim::DELEGATION), None);
 }
 

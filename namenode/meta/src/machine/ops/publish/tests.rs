@@ -3,7 +3,7 @@ use dfs_proto::msg::meta::Op;
 use dfs_proto::{SetAttr, WireError};
 
 use super::*;
-use crate::machine::command::Body;
+use crate::machine::command::Command;
 use crate::testing::{Rig, kind_of, name, xattr_name};
 
 const ROOT: InodeId = InodeId::ROOT;
@@ -45,8 +45,8 @@ fn an_unpublished_file_goes_with_its_session() {
     let owner = rig.session;
     rig.open_session();
     assert_eq!(kind_of(publish(&mut rig, inode, "f", Condition::Any)), Some(ErrorKind::InvalidArgument));
-    rig.apply(Body::ExpireSessions { sessions: vec![owner] }).unwrap();
-    rig.apply(Body::Reclaim { inodes: vec![inode], extents_max: 10 }).unwrap();
+    rig.apply(Command::ExpireSessions { sessions: vec![owner] }).unwrap();
+    rig.apply(Command::Reclaim { inodes: vec![inode], extents_max: 10 }).unwrap();
     assert_eq!((rig.totals().counts.files, rig.totals().counts.chunks), (0, 0));
 }
 
@@ -86,7 +86,7 @@ fn a_nameless_file_inherits_from_its_directory_and_needs_permission_twice() {
 #[test]
 fn a_conditional_unlink_compares_the_version_and_can_skip_the_trash() {
     let mut rig = Rig::new();
-    rig.apply(Body::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
+    rig.apply(Command::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
     for skip_trash in [false, true] {
         let inode = rig.write_new(ROOT, "f", 5);
         let version = rig.attr(inode).version;

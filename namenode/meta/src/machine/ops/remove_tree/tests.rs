@@ -4,7 +4,7 @@ use dfs_proto::msg::meta::{Answer, Op, Query, RenameMode, Step};
 use dfs_proto::trash::Removed;
 
 use super::*;
-use crate::machine::command::Body;
+use crate::machine::command::Command;
 use crate::machine::removal::Pass;
 use crate::testing::{Rig, kind_of, mkdir, name};
 
@@ -30,7 +30,7 @@ fn pass(rig: &mut Rig, top: InodeId, open: &[InodeId]) -> usize {
     while !pass.is_over() {
         let mut entries = pass.step(&rig.state).unwrap();
         entries.iter_mut().for_each(|entry| entry.open = open.contains(&entry.inode));
-        rig.apply(Body::Prune { top, entries, last: pass.is_over() }).unwrap();
+        rig.apply(Command::Prune { top, entries, last: pass.is_over() }).unwrap();
         commands += 1;
     }
     commands
@@ -85,7 +85,7 @@ fn hard_links_open_files_and_snapshots_keep_their_data() {
 #[test]
 fn the_trash_gets_every_entry_with_its_original_place_unless_it_is_skipped() {
     let mut rig = Rig::new();
-    rig.apply(Body::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
+    rig.apply(Command::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
     let parent = rig.mkdir(ROOT, "parent").inode;
     let trees = [false, true].map(|skip_trash| {
         let (top, sub) = tree(&mut rig, parent);
@@ -145,12 +145,12 @@ fn a_delegated_directory_stays_until_it_is_returned_and_what_leaves_it_survives(
     rig.session = mount;
     let (from_name, to_name, mode) = (name("moved"), name("moved"), RenameMode::Replace);
     let op = Op::Rename { from_parent: inside, from_name, to_parent: outside, to_name, mode, hold: None };
-    rig.op(Op::Sequence { steps: vec![Step { at: rig.now(), caller: rig.caller.clone(), inode: None, op }] }).unwrap();
+    rig.op(Op::Batch { steps: vec![Step { at: rig.now(), caller: rig.caller.clone(), inode: None, op }] }).unwrap();
     let outdated = Pruned { parent: moved, name: name("f"), inode: file, open: false };
-    rig.apply(Body::Prune { top, entries: vec![outdated], last: false }).unwrap();
+    rig.apply(Command::Prune { top, entries: vec![outdated], last: false }).unwrap();
     pass(&mut rig, top, &[]);
     assert_eq!(progress(&rig, top), Ok(Some(0)));
-    rig.op(Op::Share { inodes: vec![inside] }).unwrap();
+    rig.op(Op::Undelegate { inodes: vec![inside] }).unwrap();
     pass(&mut rig, top, &[]);
     assert_eq!((progress(&rig, top), rig.lookup(moved, "f").unwrap().inode), (Ok(None), file));
 }

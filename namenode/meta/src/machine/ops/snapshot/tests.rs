@@ -2,13 +2,13 @@ use dfs_proto::msg::meta::{Answer, OpReply, Query};
 use dfs_proto::{Extent, SetAttr};
 
 use super::*;
-use crate::machine::command::Body;
+use crate::machine::command::Command;
 use crate::testing::{Rig, kind_of, mkdir, name};
 
 const ROOT: InodeId = InodeId::ROOT;
 
 fn take(rig: &mut Rig, text: &str) -> InodeId {
-    rig.apply(Body::TakeSnapshot { name: name(text), mark: 0, late: 0, anyway: false }).unwrap();
+    rig.apply(Command::TakeSnapshot { name: name(text), mark: 0, late: 0, anyway: false }).unwrap();
     let directory = rig.lookup(ROOT, SnapshotId::DIRECTORY).unwrap().inode;
     rig.lookup(directory, text).unwrap().inode
 }
@@ -19,7 +19,7 @@ fn names_of_snapshots_are_listed_and_nobody_else_changes_them() {
     assert_eq!(kind_of(rig.lookup(ROOT, SnapshotId::DIRECTORY)), Some(ErrorKind::NotFound));
     take(&mut rig, "monday");
     take(&mut rig, "tuesday");
-    let again = |mark| Body::TakeSnapshot { name: name("monday"), mark, late: 0, anyway: false };
+    let again = |mark| Command::TakeSnapshot { name: name("monday"), mark, late: 0, anyway: false };
     assert_eq!(kind_of(rig.apply(again(1))), Some(ErrorKind::Exists));
     rig.apply(again(0)).unwrap();
     let directory = rig.lookup(ROOT, SnapshotId::DIRECTORY).unwrap().inode;
@@ -37,8 +37,8 @@ fn names_of_snapshots_are_listed_and_nobody_else_changes_them() {
     ] {
         assert_eq!(kind_of(rig.op(op)), Some(ErrorKind::NotPermitted));
     }
-    rig.apply(Body::RemoveSnapshot { name: name("monday") }).unwrap();
-    assert_eq!(kind_of(rig.apply(Body::RemoveSnapshot { name: name("monday") })), Some(ErrorKind::NotFound));
+    rig.apply(Command::RemoveSnapshot { name: name("monday") }).unwrap();
+    assert_eq!(kind_of(rig.apply(Command::RemoveSnapshot { name: name("monday") })), Some(ErrorKind::NotFound));
     assert_eq!(listed(&rig, directory), ["tuesday"]);
 }
 
@@ -47,7 +47,7 @@ fn something_else_of_that_name_is_in_the_way() {
     let mut rig = Rig::new();
     rig.mkdir(ROOT, SnapshotId::DIRECTORY);
     assert_eq!(
-        kind_of(rig.apply(Body::TakeSnapshot { name: name("s"), mark: 0, late: 0, anyway: false })),
+        kind_of(rig.apply(Command::TakeSnapshot { name: name("s"), mark: 0, late: 0, anyway: false })),
         Some(ErrorKind::Exists)
     );
 }
@@ -90,10 +90,10 @@ fn the_bytes_of_a_removed_file_stay_as_long_as_a_snapshot_has_them_and_can_be_ha
     assert_eq!((done_bytes, rig.extents(inode)[0].chunk), (1000, chunk));
 
     rig.unlink(ROOT, "back", None).unwrap();
-    rig.apply(Body::RemoveSnapshot { name: name("s") }).unwrap();
+    rig.apply(Command::RemoveSnapshot { name: name("s") }).unwrap();
     assert_eq!(kind_of(rig.query(Query::GetAttr { inode: source })), Some(ErrorKind::Stale));
-    let (keys, _) = past::needless(&rig.state, 99, &mut past::Swept::default()).unwrap();
-    rig.apply(Body::ForgetPast { keys, swept: Some(1) }).unwrap();
+    let (keys, _) = pre_images::needless(&rig.state, 99, &mut pre_images::Swept::default()).unwrap();
+    rig.apply(Command::ForgetPreImages { keys, swept: Some(1) }).unwrap();
     assert_eq!(rig.totals().counts.chunks, 0);
     assert_eq!(rows::snapshots_row(&rig.state).unwrap().unwrap().swept, 1);
 }
@@ -105,7 +105,7 @@ fn nothing_is_kept_of_what_was_removed_before() {
     let file = rig.write_scattered(ROOT, "f", 100);
     rig.unlink(ROOT, "f", None).unwrap();
     take(&mut rig, "s");
-    rig.apply(Body::Reclaim { inodes: vec![file], extents_max: 200 }).unwrap();
+    rig.apply(Command::Reclaim { inodes: vec![file], extents_max: 200 }).unwrap();
     assert_eq!(rig.totals().counts.chunks, 0);
 }
 
@@ -117,11 +117,11 @@ fn a_file_with_a_journal_is_in_the_way() {
     let grant = rig.grant(inode);
     rig.op(Op::BeginJournal { inode, grant, chunk }).unwrap();
     assert_eq!(
-        kind_of(rig.apply(Body::TakeSnapshot { name: name("s"), mark: 0, late: 0, anyway: false })),
-        Some(ErrorKind::Private)
+        kind_of(rig.apply(Command::TakeSnapshot { name: name("s"), mark: 0, late: 0, anyway: false })),
+        Some(ErrorKind::Delegated)
     );
-    rig.apply(Body::TakeSnapshot { name: name("without"), mark: 0, late: 0, anyway: true }).unwrap();
-    rig.op(Op::Share { inodes: vec![inode] }).unwrap();
+    rig.apply(Command::TakeSnapshot { name: name("without"), mark: 0, late: 0, anyway: true }).unwrap();
+    rig.op(Op::Undelegate { inodes: vec![inode] }).unwrap();
     take(&mut rig, "s");
 }
 
@@ -159,8 +159,8 @@ fn copies_are_as_many_as_a_snapshot_wants_until_it_goes() {
     rig.set_attr(file, SetAttr { replication: Some(1), ..SetAttr::default() }).unwrap();
     let target = |rig: &Rig| rows::chunk(&rig.state, chunk).unwrap().unwrap().target;
     assert_eq!(target(&rig), 3);
-    rig.apply(Body::RemoveSnapshot { name: name("s") }).unwrap();
-    let (keys, _) = past::needless(&rig.state, 99, &mut past::Swept::default()).unwrap();
-    rig.apply(Body::ForgetPast { keys, swept: None }).unwrap();
+    rig.apply(Command::RemoveSnapshot { name: name("s") }).unwrap();
+    let (keys, _) = pre_images::needless(&rig.state, 99, &mut pre_images::Swept::default()).unwrap();
+    rig.apply(Command::ForgetPreImages { keys, swept: None }).unwrap();
     assert_eq!(target(&rig), 1);
 }

@@ -42,7 +42,7 @@ pub(crate) fn keep(
     if is_bin(tx, parent, trash)? {
         // A restore deletes the records that it has used, and the trash name of a file that it has linked.
         if let Some(removed) = Removed::parse(name).filter(|removed| removed.inode == inode && is_last_name) {
-            note_purged(tx, &removed)?;
+            record_purged(tx, &removed)?;
         }
         return Ok(false);
     }
@@ -57,7 +57,7 @@ pub(crate) fn keep(
         _ => row.is_directory() && (row.atime != row.crtime || has_kept_entries(tx, inode)?),
     };
     if !is_wanted || is_off_in(tx, parent)? {
-        return note_bypassed(tx, parent, now).map(|()| false);
+        return record_bypassed(tx, parent, now).map(|()| false);
     }
     if !is_last_name && !is_exact {
         return Ok(false);
@@ -65,7 +65,7 @@ pub(crate) fn keep(
     let bin = bin(tx, trash, (parent, row.uid), now)?;
     let removed = Removed { at_s: now.secs, parent, inode, name: name.clone() };
     let owner = row.uid;
-    note_kept(tx, parent, owner, now)?;
+    record_kept(tx, parent, owner, now)?;
     version_times::trashed(tx, inode, row, parent)?;
     if !is_last_name {
         // A second name in the trash would change the link count that programs see.
@@ -73,9 +73,9 @@ pub(crate) fn keep(
     }
     row.ctime = now;
     delegate::forget(tx, inode)?;
-    if let Content::Directory { parent, private, .. } = &mut row.content {
+    if let Content::Directory { parent, delegated_to, .. } = &mut row.content {
         // The directory is empty, so its delegation ends.
-        (*parent, *private) = (bin, None);
+        (*parent, *delegated_to) = (bin, None);
         // A kernel that has seen the removal needs another generation number, which mounts derive from this time.
         row.crtime.nanos = (row.crtime.nanos + 1) % 1_000_000_000;
     }
@@ -95,7 +95,7 @@ pub(crate) fn is_old_enough(tx: &Tx<'_>, row: &InodeRow, now: Timestamp) -> bool
 }
 
 fn is_off_in(tx: &Tx<'_>, directory: InodeId) -> Result<bool, Fault> {
-    if !tx.governed || !rules::hold(tx.view(), 7)? {
+    if !tx.has_domains || !rules::hold(tx.view(), 7)? {
         return Ok(false);
     }
     let (view, name) = (tx.view(), XattrName::new(NO_TRASH_XATTR).expect("the name is valid"));
@@ -113,17 +113,17 @@ pub(crate) fn has_kept_entries(tx: &Tx<'_>, directory: InodeId) -> Result<bool, 
 }
 
 /// An entry of the directory can be restored.
-pub(crate) fn note_kept(tx: &mut Tx<'_>, directory: InodeId, owner: u32, now: Timestamp) -> Result<(), Fault> {
-    note(tx, directory, |history| history.note_kept(owner, now.secs))
+pub(crate) fn record_kept(tx: &mut Tx<'_>, directory: InodeId, owner: u32, now: Timestamp) -> Result<(), Fault> {
+    note(tx, directory, |history| history.record_kept(owner, now.secs))
 }
 
 /// An entry of the directory was deleted without the trash, although its caller did not ask for that.
-pub(crate) fn note_bypassed(tx: &mut Tx<'_>, directory: InodeId, now: Timestamp) -> Result<(), Fault> {
+pub(crate) fn record_bypassed(tx: &mut Tx<'_>, directory: InodeId, now: Timestamp) -> Result<(), Fault> {
     note(tx, directory, |history| history.bypassed = Some(now))
 }
 
 /// An entry of the trash is deleted.
-pub(super) fn note_purged(tx: &mut Tx<'_>, removed: &Removed) -> Result<(), Fault> {
+pub(super) fn record_purged(tx: &mut Tx<'_>, removed: &Removed) -> Result<(), Fault> {
     let purged = Some((removed.at_s, tx.now));
     note(tx, removed.parent, |history| history.purged = history.purged.max(purged))
 }
@@ -173,14 +173,14 @@ mod tests {
     use dfs_proto::trash::records::KEEP;
 
     use super::*;
-    use crate::machine::command::Body;
+    use crate::machine::command::Command;
     use crate::state::view::Table;
     use crate::testing::{Rig, name};
 
     const ROOT: InodeId = InodeId::ROOT;
 
     fn with_trash(mut rig: Rig, min_age_s: u64) -> Rig {
-        rig.apply(Body::SetTrash(Trash { keep_s: 1000, min_age_s })).unwrap();
+        rig.apply(Command::SetTrash(Trash { keep_s: 1000, min_age_s })).unwrap();
         rig
     }
 
@@ -260,7 +260,7 @@ mod tests {
         }
         let (bin, listed, _) = entries(&rig).remove(0);
         let at_s = Removed::parse(&listed).unwrap().at_s;
-        rig.apply(Body::EmptyTrash { entries: vec![(bin, listed)] }).unwrap();
+        rig.apply(Command::EmptyTrash { entries: vec![(bin, listed)] }).unwrap();
         let history = rows::history(&rig.state, ROOT).unwrap();
         assert_eq!((history.purged.map(|(at_s, _)| at_s), history.foreign_s(5)), (Some(at_s), Some(at_s)));
         assert!(history.foreign_s(0).is_some_and(|other_s| other_s < at_s));

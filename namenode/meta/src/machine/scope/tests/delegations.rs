@@ -8,7 +8,7 @@ use super::*;
 impl Tenants {
     /// Asks for the directory with its files and subdirectories.
     fn delegate(&mut self, directory: InodeId) -> Result<Vec<DelegatedDirectory>, WireError> {
-        self.rig.apply(Body::SetSetting { setting: Setting::DirectoryDelegations, value: 1 }).unwrap();
+        self.rig.apply(Command::SetSetting { setting: Setting::DirectoryDelegations, value: 1 }).unwrap();
         let (name, unopened) = (Some(name("file")), (1..100).map(InodeId).collect());
         let op = Op::Delegate(Box::new(DelegationRequest {
             directory,
@@ -36,7 +36,7 @@ fn a_subtree_key_gets_its_own_directories_without_the_secrets_of_gateways() {
     let pages = t.delegate(t.ours).unwrap();
     assert_eq!((pages.len(), pages[0].parent, pages[0].files().collect()), (1, t.ours, vec![t.file]));
     t.op(Op::Return { inodes: vec![t.file] }).unwrap();
-    t.op(Op::Share { inodes: vec![t.ours] }).unwrap();
+    t.op(Op::Undelegate { inodes: vec![t.ours] }).unwrap();
     t.query(Query::GetAttr { inode: t.file }).unwrap();
 }
 

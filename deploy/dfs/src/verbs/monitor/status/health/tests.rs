@@ -3,7 +3,7 @@ use dfs_proto::msg::admin::{
     BalanceStatus, ChunkHealth, CompactionStatus, CopyStatus, Counts, DatanodeStatus, NamenodeStatus, RepairStatus,
 };
 use dfs_proto::msg::confirmation::ConfirmedKeys;
-use dfs_proto::msg::node::Pace;
+use dfs_proto::msg::node::SyncLatency;
 use dfs_proto::{ChunkId, ClusterId};
 
 use super::*;
@@ -32,10 +32,10 @@ fn healthy() -> Status {
         replicas: 4,
         digest_agrees: true,
         skew_ms: 0,
-        duty: Duty::Serving,
+        admin_state: AdminState::Serving,
         drain: None,
         scrub: None,
-        pace: Pace::default(),
+        sync_latency: SyncLatency::default(),
         slow: false,
         rack: String::new(),
     };
@@ -232,7 +232,7 @@ fn a_node_in_maintenance_may_be_silent_and_is_not_waited_for() {
         status.datanodes[1] = DatanodeStatus {
             liveness: Liveness::Suspect,
             silent_ms: 9000,
-            duty: Duty::Maintenance { until },
+            admin_state: AdminState::Maintenance { until },
             ..status.datanodes[1].clone()
         };
     });
@@ -252,16 +252,16 @@ fn a_look_at_many_chunks_may_be_older() {
 }
 
 #[test]
-fn every_duty_but_service_is_shown_with_what_comes_next() {
+fn every_admin_state_but_service_is_shown_with_what_comes_next() {
     let since = dfs_proto::Timestamp::default();
-    for (duty, what) in [
-        (Duty::Decommissioning { since, chunks: 9, bytes: 9 }, "7 chunks left -> dfs datanode list"),
-        (Duty::Decommissioned { since }, "decommissioned -> dfs datanode remove dn1"),
-        (Duty::Removing { since, chunks: 9, bytes: 9 }, "being removed, 7 chunks left"),
+    for (admin_state, what) in [
+        (AdminState::Decommissioning { since, chunks: 9, bytes: 9 }, "7 chunks left -> dfs datanode list"),
+        (AdminState::Decommissioned { since }, "decommissioned -> dfs datanode remove dn1"),
+        (AdminState::Removing { since, chunks: 9, bytes: 9 }, "being removed, 7 chunks left"),
     ] {
         let drain = Some(dfs_proto::msg::admin::Drain { chunks: 7, bytes: 7, open: 0 });
         let (_, reasons, _) = judged(|status| {
-            status.datanodes[0] = DatanodeStatus { duty, drain, ..status.datanodes[0].clone() };
+            status.datanodes[0] = DatanodeStatus { admin_state, drain, ..status.datanodes[0].clone() };
         });
         assert!(reasons.contains(what), "{reasons}");
     }
@@ -298,7 +298,7 @@ fn clocks_scrubs_and_damage_that_nobody_sees_to_warn() {
     assert!(reasons.contains("clock of dn1 is off by -501 ms"), "{reasons}");
     assert_eq!(judged(|status| status.datanodes[0].skew_ms = 500).0, Word::Ok);
     let (_, reasons, _) = judged(|status| {
-        (status.datanodes[1].slow, status.datanodes[1].pace) = (true, Pace { syncs: 20, sync_ms: 310 });
+        (status.datanodes[1].slow, status.datanodes[1].sync_latency) = (true, SyncLatency { syncs: 20, sync_ms: 310 });
     });
     assert!(reasons.contains("dn2 is slower than the others (10% of its syncs take over 310 ms)"), "{reasons}");
     assert!(reasons.contains("-> dfs datanode decommission dn2"), "{reasons}");

@@ -91,9 +91,9 @@ impl User {
     /// Returns the usage of a directory that has a quota or a policy.
     pub async fn check_usage(&self, directory: usize) -> Result<Option<Usage>> {
         let inode = self.admin.resolve(&ROOT, top(directory)).await?.inode;
-        let governance = self.admin.governance(inode).await?;
-        ensure!(governance.policy == self.state.policies[directory], "check `contents`: {governance:?}");
-        let Some(own) = governance.own(inode) else { return Ok(None) };
+        let effective_policy = self.admin.effective_policy(inode).await?;
+        ensure!(effective_policy.policy == self.state.policies[directory], "check `contents`: {effective_policy:?}");
+        let Some(own) = effective_policy.own(inode) else { return Ok(None) };
         let files = self.state.tree.files.values().filter(|version| version.directory == directory);
         let objects = self.state.tree.buckets.get(&directory).into_iter().flat_map(Objects::versions);
         let sizes: Vec<_> =

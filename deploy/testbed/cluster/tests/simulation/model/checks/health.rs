@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use dfs_client::admin::{Duty, GroupRequest, Liveness};
+use dfs_client::admin::{AdminState, GroupRequest, Liveness};
 use dfs_client::{Dfs, InodeId};
 use tokio::time::{Instant, sleep};
 
@@ -20,7 +20,7 @@ pub async fn is_healthy(admin: &Dfs) -> Result<()> {
     ensure!(status.namenodes.iter().all(|node| node.reachable), "{:?}", status.namenodes);
     for node in &status.datanodes {
         let has_disks = node.volumes.iter().all(|volume| volume.failed.is_none() && volume.free_bytes > 0);
-        let is_serving = node.liveness == Liveness::Live && node.duty == Duty::Serving;
+        let is_serving = node.liveness == Liveness::Live && node.admin_state == AdminState::Serving;
         ensure!(is_serving && has_disks && node.digest_agrees, "{node:?} {:?}", status.repair);
     }
     let paths = dfs_client::api::reachability::problems(admin).await?;

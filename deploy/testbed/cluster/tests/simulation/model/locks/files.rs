@@ -134,7 +134,7 @@ async fn try_operations(dfs: &Dfs, top: InodeId, free: InodeId, file: &(InodeId,
     let grant = Grant { inode, session, read: false, write: true, key: 0, mac: [0; 32] };
     let files = vec![FileCommit { inode, grant, extents: Vec::new(), mtime: Some(Default::default()), append: false }];
     let set = |set| Op::SetAttr { inode, set, grant: None };
-    let step = |op| Op::Sequence { steps: vec![Step { at: file.2.ctime, caller: ROOT, inode: None, op }] };
+    let step = |op| Op::Batch { steps: vec![Step { at: file.2.ctime, caller: ROOT, inode: None, op }] };
     let rename = |(from_parent, from_name), (to_parent, to_name), mode| Op::Rename {
         from_parent,
         from_name,
@@ -155,7 +155,7 @@ async fn try_operations(dfs: &Dfs, top: InodeId, free: InodeId, file: &(InodeId,
             exclusive: false,
             open,
             replication: None,
-            private: false,
+            delegated: false,
         },
         Op::MakeLeased { parent, name: own(), new, replace: true, holder: "writer".into() },
         Op::Lease { inode, change: LeaseChange::Acquire { holder: "writer".into() } },

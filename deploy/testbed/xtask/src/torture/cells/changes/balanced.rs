@@ -9,7 +9,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use dfs_cluster::{Invariant, OnError, Stream, StreamReport, check_nothing_left_over};
 use serde_json::Value;
 
-use super::{datanode, duty, insist, wait_until_live};
+use super::{admin_state, datanode, insist, wait_until_live};
 use crate::torture::cells::kills::with_everybody_at_work;
 use crate::torture::plan::{Kind, Planned, Target, Turn, plan};
 use crate::torture::run::{Bed, DEADLINE, Run, SHAPE, wait, within};
@@ -189,11 +189,11 @@ impl Balance {
 fn empty(run: &mut Run, bed: &Bed, node: &str, figures: &mut Figures) -> Result<()> {
     insist(bed, ["balance", "off"], || Ok(false))?;
     let begun = Instant::now();
-    insist(bed, ["datanode", "decommission", node], || Ok(duty(bed, node)? != "serving"))?;
-    let left = wait(&format!("{node} is decommissioned"), DEADLINE, || Ok(duty(bed, node)? == "decommissioned"));
+    insist(bed, ["datanode", "decommission", node], || Ok(admin_state(bed, node)? != "serving"))?;
+    let left = wait(&format!("{node} is decommissioned"), DEADLINE, || Ok(admin_state(bed, node)? == "decommissioned"));
     run.verdict.hold(Invariant::CallsEnd, left)?;
     figures.kills.drains.push(begun.elapsed());
-    insist(bed, ["datanode", "recommission", node], || Ok(duty(bed, node)? == "serving"))?;
+    insist(bed, ["datanode", "recommission", node], || Ok(admin_state(bed, node)? == "serving"))?;
     let uneven = wait(&format!("{node} is {UNEVEN} points emptier than others"), DEADLINE, || {
         Ok(Balance::of(bed).is_some_and(|balance| balance.apart >= UNEVEN))
     });

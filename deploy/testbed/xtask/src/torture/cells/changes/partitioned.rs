@@ -10,7 +10,7 @@ use dfs_cluster::fault::process;
 use dfs_cluster::{Invariant, OnError};
 use serde_json::Value;
 
-use super::{MAINTENANCE, drained, duty, end, insist, nothing_counts_on, standing, voters};
+use super::{MAINTENANCE, admin_state, drained, end, insist, nothing_counts_on, standing, voters};
 use crate::torture::cells::kills::{Work, wait_until_live, with_everybody_at_work};
 use crate::torture::cells::network::Cut;
 use crate::torture::plan::{Change, Kind, Partition, Planned, PlannedCut, Target, Turn, plan};
@@ -143,10 +143,11 @@ impl Scene<'_> {
     fn decommission(&mut self, node: &str, cut: &PlannedCut) -> Result<String> {
         let bed = self.bed;
         let empty = self.ordered(cut, None, || {
-            let failures = insist(bed, ["datanode", "decommission", node], || Ok(duty(bed, node)? != "serving"))?;
+            let failures =
+                insist(bed, ["datanode", "decommission", node], || Ok(admin_state(bed, node)? != "serving"))?;
             let what = format!("{node} is decommissioned");
             // The query may reach the leader from before the cut, which still reports the node as serving.
-            wait(&what, DEADLINE, || Ok(duty(bed, node)? == "decommissioned"))?;
+            wait(&what, DEADLINE, || Ok(admin_state(bed, node)? == "decommissioned"))?;
             Ok(failures)
         })?;
         self.figures.drains.push(empty.took);
@@ -157,10 +158,10 @@ impl Scene<'_> {
     fn decommission_and_cancel(&mut self, node: &str, cut: &PlannedCut) -> Result<String> {
         let bed = self.bed;
         let cancelled = self.ordered(cut, None, || {
-            let ordered = insist(bed, ["datanode", "decommission", node], || Ok(duty(bed, node)? != "serving"))?;
+            let ordered = insist(bed, ["datanode", "decommission", node], || Ok(admin_state(bed, node)? != "serving"))?;
             Ok(ordered + insist(bed, ["datanode", "decommission", node, "--cancel"], NEVER)?)
         })?;
-        self.expect_duty(node, "serving")?;
+        self.expect_admin_state(node, "serving")?;
         Ok(format!("taken back after {}", cancelled.words()))
     }
 
@@ -168,18 +169,18 @@ impl Scene<'_> {
         let bed = self.bed;
         let ordered = self.ordered(away, None, || {
             let order = ["datanode", "maintenance", node, "--for", MAINTENANCE];
-            insist(bed, order, || Ok(duty(bed, node)? == "maintenance"))
+            insist(bed, order, || Ok(admin_state(bed, node)? == "maintenance"))
         })?;
-        self.expect_duty(node, "maintenance")?;
+        self.expect_admin_state(node, "maintenance")?;
         let killed = process::kill(&bed.cluster, &[node.to_owned()])?;
         let gone_on = self.work.go_on(10);
         killed.undo()?;
         self.run.verdict.hold(Invariant::CallsEnd, gone_on)?;
         wait_until_live(bed, node)?;
         let serves = self.ordered(back, None, || {
-            insist(bed, ["datanode", "recommission", node], || Ok(duty(bed, node)? == "serving"))
+            insist(bed, ["datanode", "recommission", node], || Ok(admin_state(bed, node)? == "serving"))
         })?;
-        self.expect_duty(node, "serving")?;
+        self.expect_admin_state(node, "serving")?;
         Ok(format!("away after {}; back after {}", ordered.words(), serves.words()))
     }
 
@@ -322,9 +323,13 @@ impl Scene<'_> {
         Ok(())
     }
 
-    fn expect_duty(&mut self, node: &str, expected: &str) -> Result<()> {
-        let duty = duty(self.bed, node)?;
-        let is = if duty == expected { Ok(()) } else { Err(anyhow!("{node} is {duty}, and was to be {expected}")) };
+    fn expect_admin_state(&mut self, node: &str, expected: &str) -> Result<()> {
+        let admin_state = admin_state(self.bed, node)?;
+        let is = if admin_state == expected {
+            Ok(())
+        } else {
+            Err(anyhow!("{node} is {admin_state}, and was to be {expected}"))
+        };
         self.run.verdict.hold(Invariant::AcknowledgedSurvives, is)
     }
 

@@ -35,7 +35,7 @@ fn changes() -> (Rig, Vec<Op>) {
     let commit = || Op::CommitHashed { chunks: Vec::new(), files: files(), hashes: vec![None] };
     let set_attr = |set| Op::SetAttr { inode, set, grant: None };
     let truncate = || set_attr(SetAttr { size_bytes: Some(0), ..SetAttr::default() });
-    let step = |op| Op::Sequence { steps: vec![Step { at: rig.now(), caller: Caller::ROOT, inode: None, op }] };
+    let step = |op| Op::Batch { steps: vec![Step { at: rig.now(), caller: Caller::ROOT, inode: None, op }] };
     let earlier = Box::new(EarlierFiles { files: files(), hashes: vec![None], ..EarlierFiles::default() });
     let (grant, source_grant, open) = (|| rig.grant(inode), rig.grant(other), Some((false, true)));
     let ops = vec![
@@ -101,8 +101,8 @@ fn a_lock_waits_for_delegations_and_later_ones_leave_out_only_its_file() {
     set(&mut rig, Setting::DirectoryDelegations, 1);
     let directory = rig.mkdir_delegated(ours, "held");
     let [file, other] = ["file", "other"].map(|text| rig.create(directory, text).inode);
-    assert_eq!(on_file(&mut rig, HOLDER, file, LOCK), Some(ErrorKind::Private));
-    rig.op(Op::Share { inodes: vec![directory] }).unwrap();
+    assert_eq!(on_file(&mut rig, HOLDER, file, LOCK), Some(ErrorKind::Delegated));
+    rig.op(Op::Undelegate { inodes: vec![directory] }).unwrap();
     assert_eq!(on_file(&mut rig, HOLDER, file, LOCK), None);
     let (name, unopened) = (Some(name("file")), vec![file, other]);
     let request = DelegationRequest { directory, held: false, name, from: 0, subtrees: false, unopened };

@@ -5,7 +5,7 @@ use dfs_proto::{ErrorKind, SetAttr};
 
 use super::*;
 use crate::inspect::history;
-use crate::machine::command::Body;
+use crate::machine::command::Command;
 use crate::machine::removal::Pass;
 use crate::testing::{HOLDER, Rig, kind_of, name};
 
@@ -16,7 +16,7 @@ const TEAM: u32 = 3001;
 /// `/outer/inner/f`, in which only `outer` restricts access. Returns the three inodes.
 fn tree(rules: u32, outer_mode: u16) -> (Rig, [InodeId; 3]) {
     let mut rig = Rig::under_rules(rules);
-    rig.apply(Body::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
+    rig.apply(Command::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
     let outer = rig.mkdir(ROOT, "outer").inode;
     let inner = rig.mkdir(outer, "inner").inode;
     let file = rig.create(inner, "f").inode;
@@ -75,7 +75,7 @@ fn only_an_owner_who_can_reach_the_old_place_gets_a_removed_tree_back() {
     let (mut rig, [outer, inner, file]) = tree(7, 0o750);
     rig.op(Op::RemoveTree { parent: outer, name: name("inner"), inode: inner, skip_trash: false }).unwrap();
     let entries = Pass::new(inner).step(&rig.state).unwrap();
-    rig.apply(Body::Prune { top: inner, entries, last: true }).unwrap();
+    rig.apply(Command::Prune { top: inner, entries, last: true }).unwrap();
     let (bin, listed) = links::first_name(&rig.state, file).unwrap().unwrap();
     for (uid, gid) in [(OWNER, 3000), (2002, TEAM)] {
         rig.become_user(uid, gid);
