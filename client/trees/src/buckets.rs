@@ -139,7 +139,7 @@ impl<'a> Carrier<'a> {
 
     /// The settings of an inode of the source, if they are carried.
     pub async fn settings(&self, attr: &Attr) -> Result<Xattrs> {
-        xattrs_where(&self.source, self.caller, attr, |name| self.carries_settings() && is_setting(name)).await
+        xattrs_where(self.source, self.caller, attr, |name| self.carries_settings() && is_setting(name)).await
     }
 
     /// Gives `current`, which has the data of `want`, its attributes. `is_new` says that the caller has just created it.
@@ -150,14 +150,14 @@ impl<'a> Carrier<'a> {
         }
         let takes_all = is_new || self.purpose == Purpose::Mirror;
         let needs_versioning = self.purpose == Purpose::RestoreAsRoot
-            && versioned_since(&self.source, caller, attr).await?.is_some()
-            && versioned_since(&self.target, caller, current).await?.is_none();
+            && versioned_since(self.source, caller, attr).await?.is_some()
+            && versioned_since(self.target, caller, current).await?.is_none();
         let is_carried = |name: &XattrName| {
             let is_wanted = takes_all || is_rolled_back(attr, name) || (needs_versioning && is(name, S3_VERSIONING));
             is_record(attr, name) || (self.carries_settings() && is_setting(name) && is_wanted)
         };
-        let mut old = xattrs_where(&self.target, caller, current, is_carried).await?;
-        for (name, value) in xattrs_where(&self.source, caller, attr, is_carried).await? {
+        let mut old = xattrs_where(self.target, caller, current, is_carried).await?;
+        for (name, value) in xattrs_where(self.source, caller, attr, is_carried).await? {
             if is_withheld(self.purpose, attr, &name) && old.get(&name) != Some(&value) {
                 continue;
             }
@@ -241,7 +241,7 @@ impl<'a> Carrier<'a> {
 
     /// A restored bucket keeps a versioning that began after the snapshot, whose objects are then its versions `null`.
     async fn versioned_since(&self, directory: &Attr) -> Result<Option<Timestamp>> {
-        let since = versioned_since(&self.source, self.caller, directory).await?;
+        let since = versioned_since(self.source, self.caller, directory).await?;
         if since.is_some() || self.purpose != Purpose::RestoreAsRoot {
             return Ok(since);
         }
@@ -249,7 +249,7 @@ impl<'a> Carrier<'a> {
             Err(error) if matches!(error.kind, ErrorKind::Stale | ErrorKind::NotFound | ErrorKind::AccessDenied) => {
                 Ok(None)
             }
-            now => versioned_since(&self.target, self.caller, &now?).await,
+            now => versioned_since(self.target, self.caller, &now?).await,
         }
     }
 
@@ -293,7 +293,7 @@ impl<'a> Carrier<'a> {
 
     async fn bucket_at(&self, directory: &Attr, names: &[Name]) -> Result<Option<Bucket>> {
         let Some(since) = self.versioned_since(directory).await? else { return Ok(None) };
-        let versioning = xattrs_where(&self.source, self.caller, directory, |name| is(name, S3_VERSIONING)).await?;
+        let versioning = xattrs_where(self.source, self.caller, directory, |name| is(name, S3_VERSIONING)).await?;
         Ok(Some(Bucket { names: names.to_vec(), since, has_locks: versioning.values().any(binding::has_locks) }))
     }
 

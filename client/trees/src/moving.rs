@@ -192,7 +192,7 @@ impl Move<'_> {
             if ![0, attr.uid].contains(&self.caller.uid) {
                 return Err(refusal(path, "belongs to another user, and only root can keep its owner"));
             }
-            if !xattrs_where(&self.dfs, &Caller::ROOT, attr, |name| {
+            if !xattrs_where(self.dfs, &Caller::ROOT, attr, |name| {
                 is_secret_xattr(name.as_bytes()) && name.as_bytes() != S3_TIME.as_bytes()
             })
             .await?

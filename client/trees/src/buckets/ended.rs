@@ -97,7 +97,7 @@ impl Carrier<'_> {
 
     /// An earlier restore may have given the version another inode, so its ID counts too.
     async fn is_version(&self, file: &Attr, entry: &XattrValue) -> Result<bool> {
-        let record = xattrs_where(&self.source, self.caller, file, |name| is_record(file, name)).await?.pop_first();
+        let record = xattrs_where(self.source, self.caller, file, |name| is_record(file, name)).await?.pop_first();
         let id = record.and_then(|(_, record)| binding::version_id(&record, file, file.crtime));
         Ok(binding::is_pending_on(entry, file)
             || id.is_some_and(|id| id != "null" && Some(id) == binding::entry_id(entry)))

@@ -34,7 +34,7 @@ impl Carrier<'_> {
 
     async fn write_past(&self, want: &TreeEntry, copy: InodeId) -> Result<()> {
         let (dfs, caller, time) = (self.target, self.caller, XattrName::new(S3_TIME)?);
-        let mut wanted = xattrs_where(&self.source, caller, &want.attr, is_recorded).await?;
+        let mut wanted = xattrs_where(self.source, caller, &want.attr, is_recorded).await?;
         let mut stamp = wanted.remove(&time).as_ref().and_then(VersionStamp::decode);
         let is_old = want.path.split(|byte| *byte == b'/').any(|name| name == S3_HISTORY);
         if is_old && wanted.is_empty() {

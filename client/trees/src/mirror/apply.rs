@@ -116,7 +116,7 @@ impl Applier<'_> {
     /// Keeps new entries from appearing under the old permissions, or under a bucket's old policy.
     async fn close_directory(&self, change: &Change, carrier: &Carrier<'_>) -> Result<()> {
         let permissions = async |attr: &Attr| {
-            let xattrs = readable_xattrs(&self.delta.dfs, &ROOT, attr).await?;
+            let xattrs = readable_xattrs(self.delta.dfs, &ROOT, attr).await?;
             let acl = xattrs.into_iter().find(|(name, _)| name.kind() == XattrKinds::ACCESS_ACL);
             Result::Ok((attr.uid, attr.gid, attr.mode, acl, carrier.settings(attr).await?))
         };

@@ -48,7 +48,7 @@ impl Delta<'_> {
             let mut settings = <[Xattrs; 2]>::default();
             for side in [OLD, NEW] {
                 if let Some(entry) = change.first(side).filter(|_| has_settings && change.first(NEW).is_some()) {
-                    settings[side] = comparable_settings(&self.dfs, &ROOT, &entry.attr).await?;
+                    settings[side] = comparable_settings(self.dfs, &ROOT, &entry.attr).await?;
                 }
             }
             if settings[OLD] != settings[NEW] || self.differs(change).await? {
@@ -78,7 +78,7 @@ impl Delta<'_> {
     }
 
     async fn xattrs(&self, entry: &TreeEntry) -> Result<Xattrs> {
-        comparable_xattrs(&self.dfs, &ROOT, &entry.attr, Purpose::Mirror).await
+        comparable_xattrs(self.dfs, &ROOT, &entry.attr, Purpose::Mirror).await
     }
 
     async fn hash(&self, change: &Change, settings: &Xattrs) -> Result<u64> {

@@ -123,7 +123,7 @@ async fn used_ids(delta: &Delta<'_>) -> Result<BTreeSet<u32>> {
     let note = async |change: &Change| {
         let Some(new) = change.first(NEW) else { return Ok(()) };
         let mut ids = vec![new.attr.uid, new.attr.gid];
-        for (name, value) in readable_xattrs(&delta.dfs, &ROOT, &new.attr).await? {
+        for (name, value) in readable_xattrs(delta.dfs, &ROOT, &new.attr).await? {
             if is_acl(name.as_bytes())
                 && let Some(acl) = PosixAcl::parse(value.as_bytes())?
             {

@@ -69,8 +69,8 @@ impl<'a> Transfer<'a> {
         let changed = match before {
             None => [data.clone(), mapped(self.target, &current).await?],
             Some((old, base)) => [
-                changed_ranges(&self.source, old, want).await?,
-                changed_ranges(&self.target, base, &Attr { size_bytes: want.size_bytes, ..current }).await?,
+                changed_ranges(self.source, old, want).await?,
+                changed_ranges(self.target, base, &Attr { size_bytes: want.size_bytes, ..current }).await?,
             ],
         };
         let (pieces, holes) = split(&changed.concat(), &data);
@@ -122,7 +122,7 @@ impl<'a> Transfer<'a> {
         if pieces.len() <= BATCH {
             return Ok(found);
         }
-        let Some(stored) = readable_xattrs(&self.target, &ROOT, &file.attr()).await?.remove(name) else {
+        let Some(stored) = readable_xattrs(self.target, &ROOT, &file.attr()).await?.remove(name) else {
             return Ok(found);
         };
         let count = stored.as_bytes().first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));

@@ -23,7 +23,7 @@ pub async fn copy_with(
     current: &Attr,
 ) -> Result<bool> {
     let (mut old, mut new) =
-        (readable_xattrs(dfs, caller, current).await?, readable_xattrs(&source, caller, want).await?);
+        (readable_xattrs(dfs, caller, current).await?, readable_xattrs(source, caller, want).await?);
     if caller.uid != 0 && caller.uid != current.uid {
         return Ok(want.kind == FileKind::Directory && old == new);
     }

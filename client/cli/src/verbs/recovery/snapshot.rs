@@ -150,7 +150,7 @@ fn caller_for(remote: &Remote, directory: InodeId) -> Caller {
 async fn list(context: &Context, remote: &Remote, path: Option<DfsPath>) -> Result {
     let Remote { dfs, caller } = remote;
     let snapshots = match &path {
-        Some(path) => versions::snapshots_covering(&dfs, caller, &remote.real(path, false).await?.to_bytes()).await?,
+        Some(path) => versions::snapshots_covering(dfs, caller, &remote.real(path, false).await?.to_bytes()).await?,
         None => dfs.list_snapshots(caller, None).await?,
     };
     if let Some(path) = path.as_ref().filter(|_| snapshots.is_empty()) {

@@ -64,7 +64,7 @@ pub(crate) async fn read(
         let id = group.group_id();
         if all.len() > 1 && !now.contains(&id) {
             // A mount may still have the removal of a source in its queue.
-            Box::pin(flush_group(&group, &Caller::ROOT)).await?;
+            Box::pin(flush_group(group, &Caller::ROOT)).await?;
         }
         if !exact.contains(&id) {
             is_complete &= reader.read_by_time(group, skew_ms).await?;

@@ -23,7 +23,7 @@ pub async fn named(remote: &Remote, name: &Name, path: &DfsPath) -> Result<Snaps
 pub async fn of_directory(remote: &Remote, dir: &DfsPath) -> Result<(Option<InodeId>, Vec<Snapshot>)> {
     let (Remote { dfs, caller }, directory) = (remote, remote.find(dir).await?.map(|attr| attr.inode));
     let path = below(&remote.real(dir, false).await?, b"");
-    let mut own = versions::snapshots_covering(&dfs, caller, &path).await?;
+    let mut own = versions::snapshots_covering(dfs, caller, &path).await?;
     own.retain(|snapshot| Some(snapshot.directory) != directory && snapshot.path == path);
     if directory.is_some() {
         own.extend(dfs.list_snapshots(caller, directory).await?);

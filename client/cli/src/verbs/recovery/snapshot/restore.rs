@@ -18,13 +18,13 @@ pub async fn run(context: &Context, remote: &Remote, snapshot: &Snapshot, path: 
     let source = find::inside(remote, Some(snapshot), path).await?.inode;
     let origin = format!("snapshot {} of {}", snapshot.name, units::local_time(snapshot.taken));
     if dry_run {
-        let planned = dfs_trees::restore::preview_restore(&dfs, caller, source, &target).await?;
+        let planned = dfs_trees::restore::preview_restore(dfs, caller, source, &target).await?;
         context.out.note(format!("dry run: {origin}"));
         warn_of_late(context, planned.late);
         warn_of_risks(context, remote, path, &planned.differences).await?;
         return diff::print(context, remote, path, &planned.differences, false).await;
     }
-    let restore = dfs_trees::restore::prepare_restore(&dfs, caller, source, &target).await?;
+    let restore = dfs_trees::restore::prepare_restore(dfs, caller, source, &target).await?;
     let command = |of: &Snapshot| format!("`dfs snapshot restore {} {}`", quote(of.name.as_bytes()), quote(&target));
     let backup = restore.backup().cloned();
     if let Some(backup) = &backup {
