@@ -89,7 +89,7 @@ async fn a_pool_has_no_connection_to_a_node_while_a_group_lists_it_as_revoked() 
     assert!(open.is_closed());
     tokio::time::timeout(DEADLINE, revoked).await.unwrap();
     let refusal = pool.get(&target).await.unwrap_err();
-    assert!(refusal.kind() == ErrorKind::Unavailable && refusal.to_string().contains("revoked"), "{refusal}");
+    assert!(refusal.kind() == ErrorKind::Unavailable && refusal.to_string().contains("removed"), "{refusal}");
 
     pool.set_revoked(first, Role::Namenode, &BTreeSet::new());
     let connection = pool.get(&target).await.unwrap();
