@@ -102,7 +102,7 @@ pub const LONG_TESTS: &[&str] = &[
     "history::the_examples_of_snapshots_print_what_the_manual_shows",
     "machine::domain::tests::retained::totals_stay_right_while_directories_with_snapshots_move_and_lose_their_quotas",
     "machine::ops::expired::tests::at_the_limit_the_session_that_expired_first_loses_its_locks",
-    "machine::stripes::tests::two_losses_are_survived_whatever_interrupts_any_step",
+    "tests::stripes::two_losses_are_survived_whatever_interrupts_any_step",
     "machine::usage::tests::many_at_once_are_written_as_one_after_the_other",
     "mirror::a_change_of_bucket_settings_at_the_target_is_refused",
     "mirror::a_killed_pass_loses_no_write_from_before_it_closed_the_file",
