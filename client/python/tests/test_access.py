@@ -172,7 +172,8 @@ def test_a_locked_s3_version_survives_every_change(tmp_path, request):
     s3("", "-XPUT", "-Hx-amz-bucket-object-lock-enabled:true")
     for change in (append, fs.touch, fs.rm, lambda path: fs.mv(path, "/moved")):
         version = s3("/k", "-XPUT", "-dkept", "-Hx-amz-object-lock-legal-hold:ON", "-w%header{x-amz-version-id}")
-        change("/buckets/vault/k")
+        with pytest.raises(PermissionError, match="through S3"):
+            change("/buckets/vault/k")
         with pytest.raises(PermissionError):
             fs.mv("/buckets/vault", "/elsewhere", recursive=True)
         with pytest.raises(PermissionError):

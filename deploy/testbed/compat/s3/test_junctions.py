@@ -35,7 +35,7 @@ def test_a_bucket_in_another_group_has_uploads_versions_and_copies_and_fails_alo
 
         cluster.dfs("snapshot", "create", "s", "--dir", "/buckets")
         s3.put_object(Bucket="far", Key="d/k", Body=b"later")
-        with pytest.raises(AssertionError, match="use S3"):
+        with pytest.raises(AssertionError, match="through S3"):
             cluster.dfs("rm", "/buckets/far/d/k")
         cluster.dfs("snapshot", "restore", "s", "/buckets")
         assert read(s3, "far", "d/k") == data + b"end"
