@@ -50,8 +50,8 @@ pub async fn snapshot(dfs: &Dfs, path: &str, name: &str) -> Result<Snapshot> {
 /// Returns the number of changes.
 pub async fn restore(dfs: &Dfs, caller: &Caller, snapshot: &Snapshot, path: &str) -> Result<u64> {
     let source =
-        versions::find_in(&dfs, caller, Some(snapshot), path.as_bytes()).await?.context("not in the snapshot")?;
-    let restore = Box::pin(restore::prepare_restore(&dfs, caller, source.inode, path.as_bytes())).await?;
+        versions::find_in(dfs, caller, Some(snapshot), path.as_bytes()).await?.context("not in the snapshot")?;
+    let restore = Box::pin(restore::prepare_restore(dfs, caller, source.inode, path.as_bytes())).await?;
     Ok(Box::pin(restore.run()).await?.changes)
 }
 

@@ -64,7 +64,7 @@ pub async fn random_trees() -> Result<()> {
 /// Abandons a first run after a random number of polls.
 async fn restore(dfs: &Dfs, snapshot: &Snapshot, image: &Image, dice: &mut Dice) -> Result<()> {
     for mut polls in [dice.between(0, 40), u64::MAX] {
-        let restore = restore::prepare_restore(&dfs, &ROOT, snapshot.root(), TREE.as_bytes()).await?;
+        let restore = restore::prepare_restore(dfs, &ROOT, snapshot.root(), TREE.as_bytes()).await?;
         let (backup, mut running) = (restore.backup().cloned(), Box::pin(restore.run()));
         let limited = std::future::poll_fn(move |context| match polls.checked_sub(1) {
             Some(left) => {
@@ -81,7 +81,7 @@ async fn restore(dfs: &Dfs, snapshot: &Snapshot, image: &Image, dice: &mut Dice)
     }
     require_equal(&read(dfs, snapshot.directory).await?, image)?;
     require_equal(&first_names(dfs, snapshot.directory).await?, &first_names(dfs, snapshot.root()).await?)?;
-    let left = restore::preview_restore(&dfs, &ROOT, snapshot.root(), TREE.as_bytes()).await?.differences;
+    let left = restore::preview_restore(dfs, &ROOT, snapshot.root(), TREE.as_bytes()).await?.differences;
     ensure!(left.is_empty(), "a further restore would change {left:?}");
     Ok(())
 }
@@ -101,7 +101,7 @@ async fn clone_and_conflict(dfs: &Dfs, top: InodeId) -> Result<()> {
         .await??;
     let clone = dfs.resolve(&ROOT, "/clone").await?.inode;
     require_equal(&read(dfs, clone).await?, &read(dfs, top).await?)?;
-    let copied = ranges::changed_ranges(&dfs, &original, &dfs.resolve(&ROOT, "/clone/file").await?).await?;
+    let copied = ranges::changed_ranges(dfs, &original, &dfs.resolve(&ROOT, "/clone/file").await?).await?;
     ensure!(copied.is_empty(), "the clone has its own data in {copied:?}");
     let source = dfs.snapshot_directory(&ROOT, clone, &Name::new("s")?).await?.root();
     for path in ["/clone/file", "/clone/new"] {

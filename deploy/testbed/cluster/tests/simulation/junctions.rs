@@ -128,7 +128,7 @@ fn names_stay_in_their_group_and_copies_cross() {
         ];
         ensure!(refusals == [Some(ErrorKind::CrossQuota); 4]);
 
-        let clone = clone::clone_tree(&dfs, &ROOT, top, InodeId::ROOT, new).await?;
+        let clone = clone::clone_tree(dfs, &ROOT, top, InodeId::ROOT, new).await?;
         ensure!(clone.changes == 5 && dfs.read_file(&ROOT, "/new/j/d/in").await? == INSIDE);
         nameless.write(1 << 20, vec![7; 200_000].into()).await?;
         let copy = dfs.create_file(&ROOT, "/top/j/copy").await?;
@@ -326,7 +326,7 @@ fn neither_a_new_client_nor_a_restore_renames_a_directory_above_a_locked_file() 
         protection::change(dfs, &ROOT, ProtectionChange::File { file, change }).await?;
         let new = bed.client(5, false, false).await?;
         let refusals = [
-            kind(restore::prepare_restore(&dfs, &ROOT, then, b"/top").await),
+            kind(restore::prepare_restore(dfs, &ROOT, then, b"/top").await),
             kind(new.rename(&ROOT, InodeId::ROOT, &name("top"), InodeId::ROOT, &name("x"), RenameMode::Replace).await),
         ];
         ensure!(refusals == [Some(ErrorKind::NotPermitted); 2], "{refusals:?}");

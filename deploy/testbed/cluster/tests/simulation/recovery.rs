@@ -139,7 +139,7 @@ pub async fn random_undos() -> Result<()> {
             );
         }
         if let Some(backup) = backup {
-            restore::prepare_restore(&dfs, &ROOT, backup.root(), path.as_bytes()).await?.run().await?;
+            restore::prepare_restore(dfs, &ROOT, backup.root(), path.as_bytes()).await?.run().await?;
         }
         require_equal(&read(dfs, top).await?, &old_tree).context("after undoing the undo")?;
         for snapshot in dfs.list_snapshots(&ROOT, None).await? {

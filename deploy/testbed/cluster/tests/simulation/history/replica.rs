@@ -86,7 +86,7 @@ pub fn require_equal<T: PartialEq + std::fmt::Debug>(
 
 /// Applies the diff to the first image, taking from the second only what the diff names. The result must be the second.
 pub async fn check_diff(dfs: &Dfs, (from, old): (InodeId, &Image), (to, new): (InodeId, &Image)) -> Result<()> {
-    let differences = dfs_trees::diff::diff(&dfs, &ROOT, from, to).await?;
+    let differences = dfs_trees::diff::diff(dfs, &ROOT, from, to).await?;
     let path = |entry: &Option<TreeEntry>| entry.as_ref().map(|entry| text(&entry.path));
     let departed = differences.iter().filter(|it| it.kind != DiffKind::Changed);
     let moves: BTreeMap<_, _> = departed.filter_map(|it| Some((path(&it.before)?, path(&it.after)))).collect();
@@ -105,7 +105,7 @@ pub async fn check_diff(dfs: &Dfs, (from, old): (InodeId, &Image), (to, new): (I
         let node = image.get_mut(&at).with_context(|| format!("{difference:?} has no target"))?;
         if difference.data {
             node.data.resize(source.data.len(), 0);
-            for range in ranges::changed_ranges(&dfs, &before.attr, &difference.entry().attr).await? {
+            for range in ranges::changed_ranges(dfs, &before.attr, &difference.entry().attr).await? {
                 let range = range.start as usize..range.end as usize;
                 node.data[range.clone()].copy_from_slice(&source.data[range]);
             }

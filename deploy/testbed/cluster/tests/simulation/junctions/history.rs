@@ -11,7 +11,7 @@ use dfs_trees::{diff, restore, versions};
 use super::{INSIDE, ROOT, TREE, USER, add, chmod, kind, name, paths, run};
 
 async fn diff(dfs: &Dfs, before: InodeId, after: InodeId) -> Result<Vec<String>> {
-    let all = diff::diff(&dfs, &ROOT, before, after).await?;
+    let all = diff::diff(dfs, &ROOT, before, after).await?;
     Ok(all.iter().map(|it| format!("{:?} {}", it.kind, String::from_utf8_lossy(&it.entry().path))).collect())
 }
 
@@ -30,14 +30,14 @@ fn a_diff_and_a_restore_cover_both_groups() {
         unflushed.write(0, "changed".into()).await?;
         ensure!(diff(dfs, then, top).await? == ["Changed j/d/in"]);
         ensure!(dfs.read_file(&ROOT, "/top/.snapshots/s/j/../j/d/in").await? == INSIDE);
-        ensure!(versions::versions(&dfs, &ROOT, INSIDE.as_bytes()).await?.len() == 2);
+        ensure!(versions::versions(dfs, &ROOT, INSIDE.as_bytes()).await?.len() == 2);
 
         dfs.remove_tree(&ROOT, junction, &name("d")).await?;
         dfs.rename(&ROOT, top, &name("j"), top, &name("k"), RenameMode::NoReplace).await?;
         dfs.write_file(&ROOT, "/top/k/new", "new".into()).await?;
         let found = diff(dfs, then, top).await?;
         ensure!(found == ["Changed ", "Removed j/d", "Removed j/d/in", "Renamed k", "Created k/new"], "{found:?}");
-        restore::prepare_restore(&dfs, &ROOT, then, b"/top").await?.run().await?;
+        restore::prepare_restore(dfs, &ROOT, then, b"/top").await?.run().await?;
         ensure!(paths(dfs, top).await? == TREE);
         ensure!(dfs.read_file(&ROOT, INSIDE).await? == INSIDE && dfs.resolve(&ROOT, "/top/j").await?.inode == junction);
         Ok(())
@@ -49,7 +49,7 @@ fn a_restore_removes_no_junction_and_adds_one_only_for_an_administrator() {
     run(async |bed, dfs, top, _| {
         let then = dfs.snapshot_directory(&ROOT, top, &name("s")).await?.root();
         add(dfs, top, "later").await?;
-        ensure!(names_junction(restore::prepare_restore(&dfs, &ROOT, then, b"/top").await));
+        ensure!(names_junction(restore::prepare_restore(dfs, &ROOT, then, b"/top").await));
         dfs.rmdir(&ROOT, top, &name("later")).await?;
         dfs.remove_tree(&ROOT, top, &name("j")).await?;
         let (client, old) = (bed.client(5, false, false).await?, dfs.lookup(&ROOT, then, &name("j")).await?.inode);
@@ -58,10 +58,10 @@ fn a_restore_removes_no_junction_and_adds_one_only_for_an_administrator() {
         ensure!(paths(dfs, top).await? == ["", "out"] && dfs.list_snapshots(&ROOT, None).await?.len() == 1);
 
         for (source, path) in [(then, "/top"), (old, "/top/j")] {
-            restore::prepare_restore(&dfs, &ROOT, source, path.as_bytes()).await?.run().await?;
+            restore::prepare_restore(dfs, &ROOT, source, path.as_bytes()).await?.run().await?;
             ensure!(dfs.read_file(&ROOT, INSIDE).await? == INSIDE);
             ensure!(dfs_client::api::junctions::is_junction(dfs, dfs.resolve(&ROOT, "/top/j").await?.inode));
-            ensure!(names_junction(restore::prepare_restore(&dfs, &ROOT, then, b"/top/j/nested").await));
+            ensure!(names_junction(restore::prepare_restore(dfs, &ROOT, then, b"/top/j/nested").await));
             dfs.remove_tree(&ROOT, top, &name("j")).await?;
         }
 
@@ -71,7 +71,7 @@ fn a_restore_removes_no_junction_and_adds_one_only_for_an_administrator() {
             } else {
                 dfs.mkdir_all(&ROOT, "/top/j", 0o777).await?.inode
             };
-            restore::prepare_restore(&dfs, &ROOT, then, b"/top").await?.run().await?;
+            restore::prepare_restore(dfs, &ROOT, then, b"/top").await?.run().await?;
             ensure!(dfs.read_file(&ROOT, INSIDE).await? == INSIDE && dfs.resolve(&ROOT, "/top/j").await?.inode == new);
             dfs.remove_tree(&ROOT, top, &name("j")).await?;
         }
@@ -95,7 +95,7 @@ fn a_closed_directory_above_a_junction_hides_its_snapshots() {
             let seen = [
                 dfs.list_snapshots(&USER, None).await?.iter().any(|it| it.id == taken.id),
                 !dfs.list_snapshots(&USER, Some(junction)).await?.is_empty(),
-                versions::snapshots_covering(&dfs, &USER, INSIDE.as_bytes()).await?.contains(&taken),
+                versions::snapshots_covering(dfs, &USER, INSIDE.as_bytes()).await?.contains(&taken),
                 !dfs.schedules(&USER).await?.is_empty(),
                 !protection::of_snapshots(dfs, &USER).await?.is_empty(),
                 dfs.read_file(&USER, "/top/j/.snapshots/s/d/in").await.is_ok(),
@@ -168,11 +168,11 @@ fn root_restores_a_removed_junction_from_its_own_snapshot() {
         dfs.remove_tree(&ROOT, top, &name("j")).await?;
         let listed = dfs.list_snapshots(&ROOT, None).await?;
         ensure!(listed.len() == 1 && listed[0].path == b"/top/j" && listed[0].directory_removed);
-        ensure!(versions::versions(&dfs, &ROOT, INSIDE.as_bytes()).await?.len() == 1);
+        ensure!(versions::versions(dfs, &ROOT, INSIDE.as_bytes()).await?.len() == 1);
 
         let new = add(dfs, top, "j").await?;
-        ensure!(versions::snapshots_covering(&dfs, &USER, b"/top/j").await?.is_empty());
-        restore::prepare_restore(&dfs, &ROOT, then, b"/top/j").await?.run().await?;
+        ensure!(versions::snapshots_covering(dfs, &USER, b"/top/j").await?.is_empty());
+        restore::prepare_restore(dfs, &ROOT, then, b"/top/j").await?.run().await?;
         ensure!(dfs.read_file(&ROOT, INSIDE).await? == INSIDE);
         dfs.set_policy(top, policy(1)).await?;
         ensure!(dfs.effective_policy(new).await?.policy == policy(3));

@@ -112,7 +112,7 @@ impl User {
         let snapshot = admin.snapshot_directory(&owner, inode, &name("counted")).await?;
         admin.remove_tree_with(&ROOT, parent, &own, options).await?;
         eventually(async || expect_bytes(len).await).await?;
-        restore::prepare_restore(&admin, &ROOT, snapshot.root(), path.as_bytes()).await?.run().await?;
+        restore::prepare_restore(admin, &ROOT, snapshot.root(), path.as_bytes()).await?.run().await?;
         let restored = admin.resolve(&ROOT, &path).await?.inode;
         let found = admin.effective_policy(restored).await?.own(restored).map(|own| own.quota);
         ensure!(found == Some(quota), "check `quota`: a restored directory has {found:?}");

@@ -60,7 +60,7 @@ impl World {
             chosen.push((snapshot.with_context(|| format!("no snapshot is {age:?} old"))?, wanted));
         }
         for (snapshot, wanted) in chosen {
-            restore::prepare_restore(&dfs, &ROOT, snapshot.root(), PATH.as_bytes()).await?.run().await?;
+            restore::prepare_restore(dfs, &ROOT, snapshot.root(), PATH.as_bytes()).await?.run().await?;
             require_equal(&read(dfs, directory).await?, wanted).with_context(|| format!("undo chose {snapshot:?}"))?;
         }
 

@@ -66,7 +66,7 @@ impl User {
                 _ => _ = dfs.rename(&ROOT, inode, &own, inode, &name("renamed"), RenameMode::NoReplace).await?,
             }
         }
-        let restore = dfs_trees::restore::prepare_restore(&dfs, &ROOT, snapshot.root(), folder.as_bytes()).await?;
+        let restore = dfs_trees::restore::prepare_restore(dfs, &ROOT, snapshot.root(), folder.as_bytes()).await?;
         if let Some(backup) = restore.backup().cloned() {
             restore.run().await?;
             dfs.delete_snapshot(&ROOT, &backup).await?;
