@@ -199,7 +199,7 @@ mod tests {
         let mut heard = failures.heard();
         failures.note(error("one"));
         assert!(failures.report_write(&mut heard).is_some());
-        assert!(failures.report_write(&mut failures.heard()).is_some(), "a descriptor opened before anybody knew");
+        assert!(failures.report_write(&mut failures.heard()).is_some(), "opened before the failure was reported");
     }
 
     #[test]

@@ -122,7 +122,7 @@ mod tests {
     fn a_node_is_slow_only_beside_others_that_are_not() {
         assert!(lags(sync_latency(300), [sync_latency(3), sync_latency(5), sync_latency(4)].into_iter()));
         assert!(!lags(sync_latency(90), [sync_latency(1), sync_latency(1)].into_iter()), "quick enough");
-        assert!(!lags(sync_latency(300), [sync_latency(150), sync_latency(200)].into_iter()), "everybody is slow");
+        assert!(!lags(sync_latency(300), [sync_latency(150), sync_latency(200)].into_iter()), "all datanodes are slow");
         assert!(
             lags(sync_latency(300), [sync_latency(3), sync_latency(310), sync_latency(4)].into_iter()),
             "another slow one excuses nobody"

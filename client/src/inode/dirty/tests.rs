@@ -344,7 +344,7 @@ fn what_a_lost_journal_acknowledged_is_committed_from_there() {
     state.handle_taken(JOURNAL);
     assert!(
         !state.waits_on(JOURNAL) && !state.owes_journaled_writes() && state.has_due(),
-        "it belongs to somebody else"
+        "the journal is no longer this client's"
     );
 }
 

@@ -92,7 +92,7 @@ mod tests {
     fn takes_what_follows_until_one_is_shorter() {
         let mut batch = DatagramBatch::new(to(9), &[&[7; 1000], &[7; 200]]);
         assert!(!batch.takes(to(9), &[&[7; 1300]], 64), "a longer one");
-        assert!(!batch.takes(to(10), &[&[7; 1200]], 64), "one for somebody else");
+        assert!(!batch.takes(to(10), &[&[7; 1200]], 64), "one for another address");
         assert!(batch.takes(to(9), &[&[7; 1200]], 64));
         assert!(batch.takes(to(9), &[&[7; 100]], 64));
         assert!(!batch.takes(to(9), &[&[7; 100]], 64), "behind a shorter one");
