@@ -52,14 +52,13 @@ pub fn unsigned() -> Error {
 
 #[derive(Clone)]
 pub struct Admission {
-    store: Store,
     memory: Arc<Budget>,
     requests: Arc<Budget>,
 }
 
 impl Admission {
-    pub fn new(store: Store) -> Admission {
-        Admission { store, memory: Budget::new(BODY_MEMORY_BYTES), requests: Budget::new(CONNECTIONS_MAX as u64) }
+    pub fn new() -> Admission {
+        Admission { memory: Budget::new(BODY_MEMORY_BYTES), requests: Budget::new(CONNECTIONS_MAX as u64) }
     }
 
     /// Counts a running request of this user. It does not wait, because a waiting request holds its connection.
@@ -86,14 +85,14 @@ impl Admission {
             features::check_document(operation, document)?;
         }
         if encryption::is_asked(headers) {
-            self.store.require_encryption().await?;
+            call.store.require_encryption().await?;
         }
         if let Some(bucket) = request.s3_path().get_bucket_name().filter(|_| operation != "CreateBucket") {
-            self.check_owner(bucket, header(headers, "x-amz-expected-bucket-owner")).await?;
+            check_owner(&call.store, bucket, header(headers, "x-amz-expected-bucket-owner")).await?;
         }
         if let Some(Ok(CopySource::Bucket { bucket, .. })) = header(headers, "x-amz-copy-source").map(CopySource::parse)
         {
-            self.check_owner(&bucket, header(headers, "x-amz-source-expected-bucket-owner")).await?;
+            check_owner(&call.store, &bucket, header(headers, "x-amz-source-expected-bucket-owner")).await?;
         }
         if matches!(operation, "PutObject" | "UploadPart") {
             let is_signed =
@@ -104,13 +103,13 @@ impl Admission {
         }
         Ok(())
     }
+}
 
-    async fn check_owner(&self, bucket: &str, expected: Option<&str>) -> Result {
-        let Some(expected) = expected else { return Ok(()) };
-        match expected.parse::<u32>() == Ok(self.store.locate(&Caller::ROOT, bucket, &[]).await?.last().uid) {
-            true => Ok(()),
-            false => Err(refuse!(AccessDenied, "The user ID of the bucket's owner is not {expected:?}.")),
-        }
+async fn check_owner(store: &Store, bucket: &str, expected: Option<&str>) -> Result {
+    let Some(expected) = expected else { return Ok(()) };
+    match expected.parse::<u32>() == Ok(store.locate(&Caller::ROOT, bucket, &[]).await?.last().uid) {
+        true => Ok(()),
+        false => Err(refuse!(AccessDenied, "The user ID of the bucket's owner is not {expected:?}.")),
     }
 }
 

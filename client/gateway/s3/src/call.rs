@@ -42,6 +42,7 @@ const MEMORY_PER_DOCUMENT_BYTE: u64 = 8;
 
 /// An authenticated request. It travels through s3s in the request's extensions.
 pub struct Call {
+    pub store: Arc<Store>,
     pub caller: Caller,
     /// All headers and parameters, including those that s3s does not get.
     pub headers: HeaderMap,
@@ -70,7 +71,7 @@ struct Progress {
 }
 
 pub struct Gateway {
-    store: Store,
+    store: Arc<Store>,
     domains: Domains,
     keys: Arc<keys::Cache>,
     verifier: Verifier,
@@ -79,10 +80,10 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    pub fn new(store: Store, domains: Domains) -> Gateway {
+    pub fn new(store: Arc<Store>, domains: Domains) -> Gateway {
         rates::serve(&store.dfs, rates::FrontEnd::Gateway);
-        let (keys, admission) = (Arc::new(keys::Cache::new(store.dfs.clone())), Admission::new(store.clone()));
-        let mut operations = S3ServiceBuilder::new(Operations(store.clone()));
+        let (keys, admission) = (Arc::new(keys::Cache::new(store.dfs.clone())), Admission::new());
+        let mut operations = S3ServiceBuilder::new(Operations);
         // s3s checks access only if it has a source of secrets. This one is empty, because it never sees a signature.
         operations.set_auth(SimpleAuth::new());
         operations.set_config(s3s_config());
@@ -188,7 +189,8 @@ impl Gateway {
         rates::charge_request(&self.store.dfs, caller.uid).await;
         let headers = std::mem::take(&mut head.headers);
         let (operation, memory, document) = Default::default();
-        let call = Arc::new(Call { caller, headers, query, trailers, operation, memory, document });
+        let call =
+            Arc::new(Call { store: self.store.clone(), caller, headers, query, trailers, operation, memory, document });
         let response = self.dispatch(&call, address, head, body).await;
         progress.operation = call.operation.get().copied();
         let mut response = response?;

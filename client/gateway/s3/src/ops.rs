@@ -47,11 +47,27 @@ use s3s::{S3, S3Request, S3Response, S3Result, dto};
 
 use crate::call::Call;
 use crate::error::Result;
-use crate::store::Store;
 
 type Reply<T> = Result<S3Response<T>>;
 
-pub struct Operations(pub Store);
+/// What an operation returns: its response, or `()` if the response is empty.
+trait IntoResponse<T> {
+    fn into_response(self) -> S3Response<T>;
+}
+
+impl<T> IntoResponse<T> for S3Response<T> {
+    fn into_response(self) -> S3Response<T> {
+        self
+    }
+}
+
+impl<T: Default> IntoResponse<T> for () {
+    fn into_response(self) -> S3Response<T> {
+        S3Response::new(T::default())
+    }
+}
+
+pub struct Operations;
 
 macro_rules! operations {
     ($($module:ident::$name:ident($input:ident) -> $output:ident;)*) => {
@@ -60,11 +76,10 @@ macro_rules! operations {
             [$(stringify!($input)),*].iter().filter_map(|input| input.strip_suffix("Input")).chain(["PostObject"])
         }
 
-        $(fn $name(store: &Store, mut request: S3Request<dto::$input>) -> BoxFuture<'_, S3Result<S3Response<dto::$output>>> {
+        $(fn $name(request: S3Request<dto::$input>) -> BoxFuture<'static, S3Result<S3Response<dto::$output>>> {
             Box::pin(async move {
                 let call = Call::of(&request.extensions)?;
-                (request.headers, request.trailing_headers) = (call.headers.clone(), call.trailers.clone());
-                Ok(for_author(call.caller.uid, $module::$name(store, &call.caller, request)).await?)
+                Ok(for_author(call.caller.uid, $module::$name(&call, request.input)).await?.into_response())
             })
         })*
 
@@ -79,7 +94,7 @@ macro_rules! operations {
                 'this: 'future,
                 Self: 'future,
             {
-                $name(&self.0, request)
+                $name(request)
             })*
         }
     };

@@ -71,7 +71,7 @@ pub struct Tls {
 pub struct Server {
     listener: TcpListener,
     connections: Connections,
-    store: Store,
+    store: Arc<Store>,
     upload_expiry: Duration,
 }
 
@@ -91,7 +91,7 @@ impl Server {
         let tls = tls.as_ref().map(acceptor).transpose()?;
         let listener = TcpListener::bind(listen).await?;
         HeaderValue::try_from(&region).map_err(io::Error::other)?;
-        let store = Store { upload_expiry: Some(upload_expiry), ..Store::new(dfs, root, region) };
+        let store = Arc::new(Store { upload_expiry: Some(upload_expiry), ..Store::new(dfs, root, region) });
         let gateway = Arc::new(Gateway::new(store.clone(), Domains::new(&domains)));
         let connections = Connections { gateway, tls, tasks: store.tasks.clone(), crowded: Arc::default() };
         metrics::register();

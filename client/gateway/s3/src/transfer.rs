@@ -17,6 +17,7 @@ use s3s::{Body, StdError, TrailingHeaders};
 use tokio::task::JoinHandle;
 use tracing::warn;
 
+use crate::call::Call;
 use crate::call::body::BODY_IDLE;
 use crate::checksum::{Algorithm, Claims, Digester, Digests};
 use crate::error::{Error, Result};
@@ -52,15 +53,10 @@ pub struct Incoming {
 }
 
 impl Incoming {
-    pub fn new(
-        body: Option<StreamingBlob>,
-        headers: &HeaderMap,
-        trailers: Option<TrailingHeaders>,
-        required: Option<Algorithm>,
-    ) -> Result<Incoming> {
+    pub fn new(call: &Call, body: Option<StreamingBlob>, required: Option<Algorithm>) -> Result<Incoming> {
         let body = body.unwrap_or_else(|| Body::empty().into()).map_err(body_error).boxed();
-        let (claims, len) = (Claims::parse(headers, required)?, body_len(headers)?);
-        Ok(Incoming { body, trailers, claims, sizes: len..=len, is_form: false })
+        let (claims, len) = (Claims::parse(&call.headers, required)?, body_len(&call.headers)?);
+        Ok(Incoming { body, trailers: call.trailers.clone(), claims, sizes: len..=len, is_form: false })
     }
 
     pub fn of_form(

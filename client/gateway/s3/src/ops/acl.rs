@@ -1,16 +1,15 @@
 //! The S3 ACLs of buckets and objects. Only those that equal a supported canned ACL can be set.
 
-use dfs_client::Caller;
 use http::HeaderMap;
+use s3s::S3Response;
 use s3s::dto::{self, AccessControlPolicy, Grant, Grantee};
-use s3s::{S3Request, S3Response};
 
 use super::Reply;
 use crate::access::Audience;
+use crate::call::Call;
 use crate::error::Result;
 use crate::record::owner;
 use crate::settings::Kind;
-use crate::store::Store;
 use crate::store::object::Found;
 
 const GROUPS: [(Audience, &str); 2] = [
@@ -18,12 +17,9 @@ const GROUPS: [(Audience, &str); 2] = [
     (Audience::PublicRead, "http://acs.amazonaws.com/groups/global/AllUsers"),
 ];
 
-pub async fn get_bucket_acl(
-    store: &Store,
-    caller: &Caller,
-    request: S3Request<dto::GetBucketAclInput>,
-) -> Reply<dto::GetBucketAclOutput> {
-    let attr = store.locate(caller, &request.input.bucket, &[]).await?.last().clone();
+pub async fn get_bucket_acl(call: &Call, input: dto::GetBucketAclInput) -> Reply<dto::GetBucketAclOutput> {
+    let Call { store, caller, .. } = call;
+    let attr = store.locate(caller, &input.bucket, &[]).await?.last().clone();
     store.dfs.access(caller, attr.inode, 4).await?;
     Ok(S3Response::new(dto::GetBucketAclOutput {
         grants: Some(grants(Audience::of_stored(store.setting(&attr, Kind::Acl).await?), attr.uid)),
@@ -31,44 +27,34 @@ pub async fn get_bucket_acl(
     }))
 }
 
-pub async fn put_bucket_acl(
-    store: &Store,
-    caller: &Caller,
-    request: S3Request<dto::PutBucketAclInput>,
-) -> Reply<dto::PutBucketAclOutput> {
-    let attr = store.own_bucket(caller, &request.input.bucket).await?;
-    let acl = requested(&request.headers, request.input.access_control_policy, attr.uid)?;
-    store.set_bucket_acl(caller, &request.input.bucket, acl).await?;
-    Ok(S3Response::new(Default::default()))
+pub async fn put_bucket_acl(call: &Call, input: dto::PutBucketAclInput) -> Result {
+    let Call { store, caller, headers, .. } = call;
+    let attr = store.own_bucket(caller, &input.bucket).await?;
+    let acl = requested(headers, input.access_control_policy, attr.uid)?;
+    store.set_bucket_acl(caller, &input.bucket, acl).await
 }
 
-pub async fn get_object_acl(
-    store: &Store,
-    caller: &Caller,
-    request: S3Request<dto::GetObjectAclInput>,
-) -> Reply<dto::GetObjectAclOutput> {
-    let object = store.read(caller, target!(request.input)?, false).await?.object;
-    let bucket = &request.input.bucket;
+pub async fn get_object_acl(call: &Call, input: dto::GetObjectAclInput) -> Reply<dto::GetObjectAclOutput> {
+    let Call { store, caller, .. } = call;
+    let object = store.read(caller, target!(input)?, false).await?.object;
+    let bucket = &input.bucket;
     let settings = store.read_settings(bucket, store.locate(caller, bucket, &[]).await?.last()).await?;
     let acl = Audience::of_object(store.setting(&object.attr, Kind::Acl).await?, settings.object_acls);
     let (grants, owner) = (Some(grants(acl, object.attr.uid)), Some(owner(object.attr.uid)));
     Ok(S3Response::new(dto::GetObjectAclOutput { grants, owner, request_charged: None }))
 }
 
-pub async fn put_object_acl(
-    store: &Store,
-    caller: &Caller,
-    request: S3Request<dto::PutObjectAclInput>,
-) -> Reply<dto::PutObjectAclOutput> {
-    let (Found { object, .. }, change) = store.read_to_edit(caller, target!(request.input)?).await?;
-    let acl = requested(&request.headers, request.input.access_control_policy, object.attr.uid)?;
-    if !request.input.key.ends_with('/') {
-        store.set_object_acl(caller, &request.input.bucket, &object.attr, acl).await?;
+pub async fn put_object_acl(call: &Call, input: dto::PutObjectAclInput) -> Result {
+    let Call { store, caller, headers, .. } = call;
+    let (Found { object, .. }, change) = store.read_to_edit(caller, target!(input)?).await?;
+    let acl = requested(headers, input.access_control_policy, object.attr.uid)?;
+    if !input.key.ends_with('/') {
+        store.set_object_acl(caller, &input.bucket, &object.attr, acl).await?;
     }
     if let Some(mut change) = change {
         Box::pin(change.update_copy()).await?;
     }
-    Ok(S3Response::new(Default::default()))
+    Ok(())
 }
 
 fn grants(acl: Audience, owner: u32) -> Vec<Grant> {

@@ -1,18 +1,17 @@
 //! GetObjectAttributes.
 
-use dfs_client::Caller;
+use s3s::S3Response;
 use s3s::dto::{self, GetObjectAttributesInput, GetObjectAttributesOutput, GetObjectAttributesParts, ObjectPart};
 use s3s::xml::{SerResult, Serialize, SerializeContent, Serializer};
-use s3s::{S3Request, S3Response};
 
 use super::Reply;
 use super::list::page_size;
+use crate::call::Call;
 use crate::call::response::Document;
 use crate::checksum::checksum_type;
 use crate::conditions::{self, Verdict};
 use crate::error::Result;
 use crate::record::Record;
-use crate::store::Store;
 use crate::xml;
 
 const NAMES: [&str; 5] = ["Checksum", "ETag", "ObjectParts", "ObjectSize", "StorageClass"];
@@ -33,20 +32,15 @@ impl Serialize for Attributes {
     }
 }
 
-pub async fn get_object_attributes(
-    store: &Store,
-    caller: &Caller,
-    request: S3Request<GetObjectAttributesInput>,
-) -> Reply<GetObjectAttributesOutput> {
-    let input = &request.input;
+pub async fn get_object_attributes(call: &Call, input: GetObjectAttributesInput) -> Reply<GetObjectAttributesOutput> {
     let asked = Vec::from_iter(input.object_attributes.iter().flat_map(|list| list.as_str().split(',')).map(str::trim));
     if let Some(name) = asked.iter().find(|name| !NAMES.contains(name)) {
         return Err(refuse!(InvalidArgument, "{name:?} is not an attribute of an object."));
     }
     let [has_checksum, has_etag, has_parts, has_size, has_class] = NAMES.map(|name| asked.contains(&name));
-    let object = store.read_granted(caller, target!(input)?, false).await?.object;
+    let object = call.store.read_granted(&call.caller, target!(input)?, false).await?.object;
     let record = &object.record;
-    match conditions::of_read(&request.headers, "", &record.etag, &object.modified()) {
+    match conditions::of_read(&call.headers, "", &record.etag, &object.modified()) {
         Verdict::Proceed => {}
         Verdict::Failed => return Err(conditions::failed()),
         Verdict::NotModified => return Err(refuse!(NotModified, "The object has not changed.")),
@@ -59,7 +53,7 @@ pub async fn get_object_attributes(
     });
     let rest = GetObjectAttributesOutput {
         checksum,
-        object_parts: (has_parts && record.upload.is_some()).then(|| parts(record, input)).transpose()?,
+        object_parts: (has_parts && record.upload.is_some()).then(|| parts(record, &input)).transpose()?,
         object_size: has_size.then_some(object.size() as i64),
         storage_class: has_class.then(|| "STANDARD".to_owned().into()),
         ..Default::default()

@@ -1,12 +1,11 @@
 //! Operations on buckets.
 
 use dfs_client::{Caller, ErrorKind, InodeId};
+use s3s::S3Response;
 use s3s::dto::{
-    Bucket, CreateBucketInput, CreateBucketOutput, DeleteBucketInput, DeleteBucketOutput, GetBucketLocationInput,
-    GetBucketLocationOutput, HeadBucketInput, HeadBucketOutput, ListBucketsInput, ListBucketsOutput,
-    PublicAccessBlockConfiguration,
+    Bucket, CreateBucketInput, CreateBucketOutput, DeleteBucketInput, GetBucketLocationInput, GetBucketLocationOutput,
+    HeadBucketInput, ListBucketsInput, ListBucketsOutput, PublicAccessBlockConfiguration,
 };
-use s3s::{S3Request, S3Response};
 
 use super::Reply;
 use crate::access::Audience;
@@ -21,24 +20,21 @@ use crate::{tags, xml};
 /// S3's limit for one page.
 const BUCKETS_MAX: i32 = 10_000;
 
-pub async fn create_bucket(
-    store: &Store,
-    caller: &Caller,
-    request: S3Request<CreateBucketInput>,
-) -> Reply<CreateBucketOutput> {
-    let CreateBucketInput { bucket, create_bucket_configuration, object_ownership, .. } = request.input;
+pub async fn create_bucket(call: &Call, input: CreateBucketInput) -> Reply<CreateBucketOutput> {
+    let Call { store, caller, headers, .. } = call;
+    let CreateBucketInput { bucket, create_bucket_configuration, object_ownership, .. } = input;
     let wanted = create_bucket_configuration.unwrap_or_default();
     if wanted.bucket.is_some() || wanted.location.is_some() {
         return Err(refuse!(NotImplemented, "Directory buckets are not supported."));
     }
-    let document = Call::of(&request.extensions)?.document.get().cloned().unwrap_or_default();
+    let document = call.document.get().cloned().unwrap_or_default();
     let tags = tags::to_setting(tags::of_new_bucket(&document)?)?;
-    let acl = Audience::of_headers(&request.headers)?;
+    let acl = Audience::of_headers(headers)?;
     let disables_acls = object_ownership.is_some_and(|kind| kind.as_str().eq_ignore_ascii_case("BucketOwnerEnforced"));
     if disables_acls && acl != Audience::Private {
         return Err(refuse!(InvalidRequest, "A bucket with BucketOwnerEnforced cannot have an ACL."));
     }
-    let locks = request.input.object_lock_enabled_for_bucket == Some(true);
+    let locks = input.object_lock_enabled_for_bucket == Some(true);
     if locks {
         store.require_may_lock(None).await?;
     }
@@ -84,48 +80,36 @@ async fn ensure_root(store: &Store) -> Result<InodeId> {
     Ok(directory)
 }
 
-pub async fn delete_bucket(
-    store: &Store,
-    caller: &Caller,
-    request: S3Request<DeleteBucketInput>,
-) -> Reply<DeleteBucketOutput> {
-    let bucket = store.remove_bucket(caller, &request.input.bucket).await?;
+pub async fn delete_bucket(call: &Call, input: DeleteBucketInput) -> Result {
+    let Call { store, caller, .. } = call;
+    let bucket = store.remove_bucket(caller, &input.bucket).await?;
     let background = store.clone();
     // Any uploads that this task leaves behind expire later.
     store.tasks.spawn(async move { background.purge_uploads(bucket, |_| true).await.is_ok() });
-    Ok(S3Response::new(DeleteBucketOutput {}))
+    Ok(())
 }
 
-pub async fn head_bucket(
-    store: &Store,
-    caller: &Caller,
-    request: S3Request<HeadBucketInput>,
-) -> Reply<HeadBucketOutput> {
-    let bucket = &request.input.bucket;
+pub async fn head_bucket(call: &Call, input: HeadBucketInput) -> Result {
+    let Call { store, caller, .. } = call;
+    let bucket = &input.bucket;
     let search =
         |user| async move { Ok(store.dfs.access(user, store.locate(user, bucket, &[]).await?.bucket(), 1).await?) };
     store.as_reader(caller, bucket, Action::List(""), search).await?;
-    Ok(S3Response::new(HeadBucketOutput::default()))
+    Ok(())
 }
 
-pub async fn get_bucket_location(
-    store: &Store,
-    caller: &Caller,
-    request: S3Request<GetBucketLocationInput>,
-) -> Reply<GetBucketLocationOutput> {
-    let bucket = &request.input.bucket;
+pub async fn get_bucket_location(call: &Call, input: GetBucketLocationInput) -> Reply<GetBucketLocationOutput> {
+    let Call { store, caller, .. } = call;
+    let bucket = &input.bucket;
     store.as_reader(caller, bucket, Action::Locate, |user| store.locate(user, bucket, &[])).await?;
     // S3 leaves its first region unnamed.
     let location_constraint = (store.region != "us-east-1").then(|| store.region.clone().into());
     Ok(S3Response::new(GetBucketLocationOutput { location_constraint }))
 }
 
-pub async fn list_buckets(
-    store: &Store,
-    caller: &Caller,
-    request: S3Request<ListBucketsInput>,
-) -> Reply<ListBucketsOutput> {
-    let ListBucketsInput { bucket_region, continuation_token, max_buckets, prefix } = request.input;
+pub async fn list_buckets(call: &Call, input: ListBucketsInput) -> Reply<ListBucketsOutput> {
+    let Call { store, caller, .. } = call;
+    let ListBucketsInput { bucket_region, continuation_token, max_buckets, prefix } = input;
     let max = max_buckets.unwrap_or(BUCKETS_MAX).clamp(1, BUCKETS_MAX) as usize;
     let root = store.find_root(caller).await?.filter(|_| bucket_region.is_none_or(|region| region == store.region));
     let mut entries =

@@ -6,12 +6,13 @@ use std::time::Duration;
 use dfs_client::{Caller, File, OpenMode, for_author};
 use futures::StreamExt;
 use http::HeaderMap;
+use s3s::S3Response;
 use s3s::dto::{CompleteMultipartUploadInput, CompleteMultipartUploadOutput, CompletedPart};
-use s3s::{S3Request, S3Response};
 use tracing::debug;
 
 use super::Reply;
 use super::multipart::PARTS_MAX;
+use crate::call::Call;
 use crate::checksum::{Algorithm, Checksum, Digester, checksum_type};
 use crate::encryption;
 use crate::error::{Error, Result};
@@ -27,14 +28,12 @@ const QUIET_TIME: Duration = Duration::from_secs(10);
 const OPENS_AT_ONCE: usize = 16;
 
 pub async fn complete_multipart_upload(
-    store: &Store,
-    caller: &Caller,
-    request: S3Request<CompleteMultipartUploadInput>,
+    call: &Call,
+    input: CompleteMultipartUploadInput,
 ) -> Reply<CompleteMultipartUploadOutput> {
-    let may_answer_early = wait_for_early_answer(store, request.input.bucket.clone());
-    let (tasks, store, caller) = (&store.tasks, store.clone(), caller.clone());
-    let mut task = tasks.spawn(async move {
-        let S3Request { input, headers, .. } = request;
+    let may_answer_early = wait_for_early_answer(&call.store, input.bucket.clone());
+    let (store, caller, headers) = (call.store.clone(), call.caller.clone(), call.headers.clone());
+    let mut task = call.store.tasks.spawn(async move {
         let object = match for_author(caller.uid, complete(&store, &caller, &input, &headers)).await {
             Ok(object) => object,
             // A client that has lost the response sends the request again.

@@ -5,14 +5,15 @@ use std::ops::Range;
 use dfs_client::api::rates;
 use dfs_client::{Attr, Caller, File};
 use http::HeaderMap;
+use s3s::S3Response;
 use s3s::dto::{
     self, CopyObjectInput, CopyObjectOutput, CopyObjectResult, CopyPartResult, CopySource, UploadPartCopyInput,
     UploadPartCopyOutput,
 };
-use s3s::{S3Request, S3Response};
 
 use super::Reply;
 use super::multipart::check_part_number;
+use crate::call::Call;
 use crate::call::details::{Subject, failed_condition};
 use crate::checksum::Algorithm;
 use crate::conditions::{self, Verdict};
@@ -24,22 +25,18 @@ use crate::store::object::Found;
 use crate::store::{Store, Target};
 use crate::{encryption, transfer};
 
-pub async fn copy_object(
-    store: &Store,
-    caller: &Caller,
-    request: S3Request<CopyObjectInput>,
-) -> Reply<CopyObjectOutput> {
-    let S3Request { input, headers, .. } = request;
+pub async fn copy_object(call: &Call, input: CopyObjectInput) -> Reply<CopyObjectOutput> {
+    let Call { store, caller, headers, .. } = call;
     let key = ObjectKey::parse(&input.key)?;
     let algorithm = input.checksum_algorithm.map(|name| Algorithm::parse(name.as_str())).transpose()?;
-    let named = named_source(&headers)?;
-    let source = Source::open(store, caller, &named, &headers).await?;
+    let named = named_source(headers)?;
+    let source = Source::open(call, &named).await?;
     let is_itself = matches!(&named,
         CopySource::Bucket { bucket, key, version_id: None } if **bucket == input.bucket && **key == input.key);
-    let mut metadata = Metadata::of(&headers)?;
+    let mut metadata = Metadata::of(headers)?;
     let (copies_headers, copies_tags) =
-        (copies(&headers, "x-amz-metadata-directive")?, copies(&headers, "x-amz-tagging-directive")?);
-    if is_itself && copies_headers && copies_tags && algorithm.is_none() && !encryption::is_asked(&headers) {
+        (copies(headers, "x-amz-metadata-directive")?, copies(headers, "x-amz-tagging-directive")?);
+    if is_itself && copies_headers && copies_tags && algorithm.is_none() && !encryption::is_asked(headers) {
         return Err(refuse!(InvalidRequest, "An object can be copied to itself only to change its metadata."));
     }
     if copies_headers {
@@ -54,10 +51,10 @@ pub async fn copy_object(
         if source.object.size() > 0 {
             return Err(Error::directory_with_content());
         }
-        store.put_directory(caller, &input.bucket, &key, &headers, metadata).await?
+        store.put_directory(caller, &input.bucket, &key, headers, metadata).await?
     } else {
         let withheld = source.withheld(store, caller, (&input.bucket, &key)).await?;
-        let draft = store.draft(caller, &input.bucket, key, &headers, metadata, withheld).await?;
+        let draft = store.draft(caller, &input.bucket, key, headers, metadata, withheld).await?;
         source.copy_to(store, caller, &draft.file, 0..source.object.size()).await?;
         let mut record = source.object.record;
         if algorithm.is_some() && algorithm != record.checksum.as_ref().map(|checksum| checksum.algorithm) {
@@ -82,15 +79,11 @@ pub async fn copy_object(
     }))
 }
 
-pub async fn upload_part_copy(
-    store: &Store,
-    caller: &Caller,
-    request: S3Request<UploadPartCopyInput>,
-) -> Reply<UploadPartCopyOutput> {
-    let S3Request { input, headers, .. } = request;
+pub async fn upload_part_copy(call: &Call, input: UploadPartCopyInput) -> Reply<UploadPartCopyOutput> {
+    let Call { store, caller, headers, .. } = call;
     check_part_number(input.part_number)?;
     let upload = store.find_own_upload(caller, &input.bucket, &input.key, &input.upload_id).await?;
-    let source = Source::open(store, caller, &named_source(&headers)?, &headers).await?;
+    let source = Source::open(call, &named_source(headers)?).await?;
     let size = source.object.size();
     let range = match input.copy_source_range.as_deref().map(dto::Range::parse) {
         None => 0..size,
@@ -141,7 +134,8 @@ struct Source {
 }
 
 impl Source {
-    async fn open(store: &Store, caller: &Caller, source: &CopySource, headers: &HeaderMap) -> Result<Source> {
+    async fn open(call: &Call, source: &CopySource) -> Result<Source> {
+        let Call { store, caller, headers, .. } = call;
         let CopySource::Bucket { bucket, key, version_id } = source else {
             return Err(refuse!(NotImplemented, "Access points and outposts are not supported."));
         };

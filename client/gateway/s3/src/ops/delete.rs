@@ -1,21 +1,21 @@
 //! DeleteObject and DeleteObjects.
 
-use dfs_client::Caller;
 use futures::StreamExt;
+use s3s::S3Response;
 use s3s::dto::{
     self, DeleteObjectInput, DeleteObjectOutput, DeleteObjectsInput, DeleteObjectsOutput, DeletedObject, ETag,
     ObjectIdentifier,
 };
-use s3s::{S3Request, S3Response};
 
 use super::Reply;
 use crate::access::policy::Action;
+use crate::call::Call;
 use crate::error::Result;
 use crate::object_key::ObjectKey;
 use crate::query::header;
 use crate::record::Object;
+use crate::store::Target;
 use crate::store::removal::{Check, Rank, Removed};
-use crate::store::{Store, Target};
 use crate::{conditions, object_lock};
 
 /// S3's limit.
@@ -23,21 +23,16 @@ const KEYS_MAX: usize = 1000;
 /// Enough for the leader to put many removals into one log entry.
 const REMOVALS_AT_ONCE: usize = 32;
 
-pub async fn delete_object(
-    store: &Store,
-    caller: &Caller,
-    request: S3Request<DeleteObjectInput>,
-) -> Reply<DeleteObjectOutput> {
-    let input = request.input;
+pub async fn delete_object(call: &Call, input: DeleteObjectInput) -> Reply<DeleteObjectOutput> {
     let target = ObjectIdentifier {
-        e_tag: header(&request.headers, "if-match").map(|tags| ETag::Strong(tags.to_owned())),
+        e_tag: header(&call.headers, "if-match").map(|tags| ETag::Strong(tags.to_owned())),
         key: input.key,
         last_modified_time: input.if_match_last_modified_time,
         size: input.if_match_size,
         version_id: input.version_id,
     };
     let bypass = input.bypass_governance_retention == Some(true);
-    let Removed { version, is_marker } = remove(store, caller, &input.bucket, &target, bypass).await?;
+    let Removed { version, is_marker } = remove(call, &input.bucket, &target, bypass).await?;
     Ok(S3Response::new(DeleteObjectOutput {
         delete_marker: is_marker.then_some(true),
         version_id: version.map(String::from),
@@ -45,19 +40,15 @@ pub async fn delete_object(
     }))
 }
 
-pub async fn delete_objects(
-    store: &Store,
-    caller: &Caller,
-    request: S3Request<DeleteObjectsInput>,
-) -> Reply<DeleteObjectsOutput> {
-    let (bucket, delete) = (request.input.bucket.as_str(), request.input.delete);
+pub async fn delete_objects(call: &Call, input: DeleteObjectsInput) -> Reply<DeleteObjectsOutput> {
+    let (bucket, delete) = (input.bucket.as_str(), input.delete);
     if !(1..=KEYS_MAX).contains(&delete.objects.len()) {
         return Err(refuse!(MalformedXML, "A batch must have from 1 to {KEYS_MAX} keys."));
     }
-    store.locate(caller, bucket, &[]).await?;
-    let bypass = request.input.bypass_governance_retention == Some(true);
+    call.store.locate(&call.caller, bucket, &[]).await?;
+    let bypass = input.bypass_governance_retention == Some(true);
     let removals = futures::stream::iter(delete.objects)
-        .map(|target| async move { (remove(store, caller, bucket, &target, bypass).await, target) });
+        .map(|target| async move { (remove(call, bucket, &target, bypass).await, target) });
     let outcomes: Vec<_> = removals.buffered(REMOVALS_AT_ONCE).collect().await;
     let (mut deleted, mut errors) = (Vec::new(), Vec::new());
     for (outcome, ObjectIdentifier { key, version_id, .. }) in outcomes {
@@ -78,13 +69,8 @@ pub async fn delete_objects(
     Ok(S3Response::new(DeleteObjectsOutput { deleted: Some(deleted), errors: Some(errors), request_charged: None }))
 }
 
-async fn remove(
-    store: &Store,
-    caller: &Caller,
-    bucket: &str,
-    target: &ObjectIdentifier,
-    bypass: bool,
-) -> Result<Removed> {
+async fn remove(call: &Call, bucket: &str, target: &ObjectIdentifier, bypass: bool) -> Result<Removed> {
+    let Call { store, caller, .. } = call;
     let ObjectIdentifier { e_tag, key, last_modified_time, size, version_id } = target;
     let target = Target::new(bucket, key, version_id.as_deref())?;
     let matches = |object: &Object, _: Rank| {

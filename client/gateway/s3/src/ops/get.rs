@@ -2,11 +2,10 @@
 
 use std::ops::Range;
 
-use dfs_client::Caller;
 use dfs_client::api::rates;
 use http::{HeaderMap, StatusCode};
+use s3s::S3Response;
 use s3s::dto::{self, GetObjectInput, GetObjectOutput, HeadObjectInput, HeadObjectOutput, TimestampFormat};
-use s3s::{S3Request, S3Response};
 
 use super::Reply;
 use crate::access::is_guest;
@@ -16,14 +15,13 @@ use crate::conditions::{self, Verdict};
 use crate::error::{Error, Result};
 use crate::query::{header, set};
 use crate::record::{DIRECTORY_TYPE, Object, STORED_HEADERS};
-use crate::store::Store;
 use crate::store::object::Found;
 use crate::transfer;
 
-pub async fn get_object(store: &Store, caller: &Caller, request: S3Request<GetObjectInput>) -> Reply<GetObjectOutput> {
-    let input = &request.input;
+pub async fn get_object(call: &Call, input: GetObjectInput) -> Reply<GetObjectOutput> {
+    let Call { store, caller, .. } = call;
     let Found { object, file, lockable, .. } = store.read_granted(caller, target!(input)?, true).await?;
-    let (range, mut headers) = describe(&object, &request, input.range, input.part_number)?;
+    let (range, mut headers) = describe(call, &object, input.range, input.part_number)?;
     store.report_encryption(&object.record, &mut headers).await;
     if lockable.is_some() && !is_guest(caller) {
         Box::pin(store.reported_lock_state(lockable)).await?.add_to(&mut headers);
@@ -40,14 +38,10 @@ pub async fn get_object(store: &Store, caller: &Caller, request: S3Request<GetOb
     Ok(S3Response::with_headers(GetObjectOutput { body, content_range, ..GetObjectOutput::default() }, headers))
 }
 
-pub async fn head_object(
-    store: &Store,
-    caller: &Caller,
-    request: S3Request<HeadObjectInput>,
-) -> Reply<HeadObjectOutput> {
-    let input = &request.input;
+pub async fn head_object(call: &Call, input: HeadObjectInput) -> Reply<HeadObjectOutput> {
+    let Call { store, caller, .. } = call;
     let Found { object, lockable, .. } = store.read_granted(caller, target!(input)?, false).await?;
-    let (_, mut headers) = describe(&object, &request, input.range, input.part_number)?;
+    let (_, mut headers) = describe(call, &object, input.range, input.part_number)?;
     store.report_encryption(&object.record, &mut headers).await;
     if lockable.is_some() && !is_guest(caller) {
         Box::pin(store.reported_lock_state(lockable)).await?.add_to(&mut headers);
@@ -56,9 +50,9 @@ pub async fn head_object(
 }
 
 /// Evaluates the preconditions, and returns the bytes to send and the headers of the response.
-fn describe<T>(
+fn describe(
+    call: &Call,
     object: &Object,
-    request: &S3Request<T>,
     range: Option<dto::Range>,
     part: Option<i32>,
 ) -> Result<(Range<u64>, HeaderMap)> {
@@ -71,7 +65,7 @@ fn describe<T>(
     if let Some(id) = object.version_header() {
         set(&mut headers, "x-amz-version-id", id);
     }
-    match conditions::of_read(&request.headers, "", &record.etag, &object.modified()) {
+    match conditions::of_read(&call.headers, "", &record.etag, &object.modified()) {
         Verdict::Proceed => {}
         Verdict::Failed => return Err(conditions::failed()),
         Verdict::NotModified => {
@@ -85,8 +79,8 @@ fn describe<T>(
             return Err(error);
         }
     }
-    let is_current = header(&request.headers, "if-range").is_none_or(|tag| conditions::names(tag, &record.etag));
-    let selected = select(object, range.filter(|_| is_current), part, &request.headers)?;
+    let is_current = header(&call.headers, "if-range").is_none_or(|tag| conditions::names(tag, &record.etag));
+    let selected = select(object, range.filter(|_| is_current), part, &call.headers)?;
 
     set(&mut headers, "accept-ranges", "bytes");
     set(&mut headers, "content-type", if object.is_directory() { DIRECTORY_TYPE } else { "binary/octet-stream" });
@@ -99,7 +93,6 @@ fn describe<T>(
     if !record.tags.is_empty() {
         set(&mut headers, "x-amz-tagging-count", record.tags.len().to_string());
     }
-    let call = Call::of(&request.extensions)?;
     for (name, value) in &call.query.0 {
         if let Some(name) = name.strip_prefix("response-").filter(|name| STORED_HEADERS.contains(name)) {
             // A link could otherwise turn any public object into a web page.
@@ -114,8 +107,7 @@ fn describe<T>(
     }
     if let Some(range) = &selected {
         set(&mut headers, "content-range", format!("bytes {}-{}/{size}", range.start, range.end - 1));
-    } else if let Some(checksum) =
-        record.checksum.as_ref().filter(|_| request.headers.contains_key("x-amz-checksum-mode"))
+    } else if let Some(checksum) = record.checksum.as_ref().filter(|_| call.headers.contains_key("x-amz-checksum-mode"))
     {
         checksum.add_to(&mut headers);
         set(&mut headers, "x-amz-checksum-type", checksum_type(checksum.is_composite()).as_str());

@@ -2,23 +2,22 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use dfs_client::Caller;
 use dfs_client::proto::msg::listing::KeyRange;
+use s3s::S3Response;
 use s3s::dto::{
     self, CommonPrefix, DeleteMarkerEntry, EncodingType, ListObjectVersionsInput, ListObjectVersionsOutput,
     ListObjectsInput, ListObjectsOutput, ListObjectsV2Input, ListObjectsV2Output, ObjectVersion,
 };
 use s3s::xml::{SerResult, Serialize, SerializeContent, Serializer};
-use s3s::{S3Request, S3Response};
 
 use super::Reply;
 use crate::access::policy::Action;
+use crate::call::Call;
 use crate::call::response::Document;
 use crate::checksum::checksum_type;
 use crate::error::Result;
 use crate::query::encode;
 use crate::record::{Object, owner};
-use crate::store::Store;
 use crate::versions::id::VersionId;
 use crate::xml;
 
@@ -62,14 +61,8 @@ struct Listed {
     next: Option<String>,
 }
 
-async fn list(
-    store: &Store,
-    caller: &Caller,
-    bucket: &str,
-    range: &KeyRange,
-    max: usize,
-    encoding: Encoding,
-) -> Result<Listed> {
+async fn list(call: &Call, bucket: &str, range: &KeyRange, max: usize, encoding: Encoding) -> Result<Listed> {
+    let Call { store, caller, .. } = call;
     let page = store
         .as_reader(caller, bucket, Action::List(&range.prefix), |user| store.list(user, bucket, range, max))
         .await?;
@@ -100,11 +93,10 @@ fn describe(key: Option<String>, object: &Object) -> dto::Object {
     }
 }
 
-pub async fn list_objects(store: &Store, caller: &Caller, s3: S3Request<ListObjectsInput>) -> Reply<ListObjectsOutput> {
-    let input = s3.input;
+pub async fn list_objects(call: &Call, input: ListObjectsInput) -> Reply<ListObjectsOutput> {
     let encoding = Encoding::parse(input.encoding_type.as_ref())?;
     let (range, max) = (range(&input.prefix, &input.delimiter, &input.marker), page_size(input.max_keys)?);
-    let listed = list(store, caller, &input.bucket, &range, max, encoding).await?;
+    let listed = list(call, &input.bucket, &range, max, encoding).await?;
     Ok(S3Response::new(ListObjectsOutput {
         name: Some(input.bucket),
         prefix: encoding.apply(Some(range.prefix.as_str())),
@@ -120,12 +112,7 @@ pub async fn list_objects(store: &Store, caller: &Caller, s3: S3Request<ListObje
     }))
 }
 
-pub async fn list_objects_v2(
-    store: &Store,
-    caller: &Caller,
-    s3: S3Request<ListObjectsV2Input>,
-) -> Reply<ListObjectsV2Output> {
-    let input = s3.input;
+pub async fn list_objects_v2(call: &Call, input: ListObjectsV2Input) -> Reply<ListObjectsV2Output> {
     let encoding = Encoding::parse(input.encoding_type.as_ref())?;
     let marker = match input.continuation_token.as_deref() {
         None | Some("") => input.start_after.clone(),
@@ -135,7 +122,7 @@ pub async fn list_objects_v2(
         }
     };
     let (range, max) = (range(&input.prefix, &input.delimiter, &marker), page_size(input.max_keys)?);
-    let mut listed = list(store, caller, &input.bucket, &range, max, encoding).await?;
+    let mut listed = list(call, &input.bucket, &range, max, encoding).await?;
     if input.fetch_owner != Some(true) {
         listed.objects.iter_mut().for_each(|object| object.owner = None);
     }
@@ -182,12 +169,8 @@ impl Serialize for VersionListing {
     }
 }
 
-pub async fn list_object_versions(
-    store: &Store,
-    caller: &Caller,
-    s3: S3Request<ListObjectVersionsInput>,
-) -> Reply<ListObjectVersionsOutput> {
-    let input = s3.input;
+pub async fn list_object_versions(call: &Call, input: ListObjectVersionsInput) -> Reply<ListObjectVersionsOutput> {
+    let Call { store, caller, .. } = call;
     let encoding = Encoding::parse(input.encoding_type.as_ref())?;
     let (range, max) = (range(&input.prefix, &input.delimiter, &input.key_marker), page_size(input.max_keys)?);
     let after = VersionId::of_request(input.version_id_marker.as_deref().filter(|id| !id.is_empty()))?;

@@ -2,23 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use dfs_client::Caller;
 use dfs_client::api::rates;
+use s3s::S3Response;
 use s3s::dto::{
-    AbortMultipartUploadInput, AbortMultipartUploadOutput, CommonPrefix, CreateMultipartUploadInput,
-    CreateMultipartUploadOutput, Initiator, ListMultipartUploadsInput, ListMultipartUploadsOutput, ListPartsInput,
-    ListPartsOutput, MultipartUpload, Part, UploadPartInput, UploadPartOutput,
+    AbortMultipartUploadInput, CommonPrefix, CreateMultipartUploadInput, CreateMultipartUploadOutput, Initiator,
+    ListMultipartUploadsInput, ListMultipartUploadsOutput, ListPartsInput, ListPartsOutput, MultipartUpload, Part,
+    UploadPartInput, UploadPartOutput,
 };
-use s3s::{S3Request, S3Response};
 
 use super::Reply;
 use super::list::{self, Encoding, page_size};
 use crate::access::policy::Action;
+use crate::call::Call;
 use crate::checksum::{Algorithm, checksum_type};
 use crate::error::{Error, Result, is_gone};
 use crate::object_key::ObjectKey;
 use crate::record::{Metadata, owner, timestamp};
-use crate::store::Store;
 use crate::transfer::Incoming;
 use crate::uploads::quota::{Growth, owner_of_new};
 use crate::uploads::{Description, name_prefix};
@@ -37,11 +36,10 @@ fn initiator(uid: u32) -> Initiator {
 }
 
 pub async fn create_multipart_upload(
-    store: &Store,
-    caller: &Caller,
-    request: S3Request<CreateMultipartUploadInput>,
+    call: &Call,
+    input: CreateMultipartUploadInput,
 ) -> Reply<CreateMultipartUploadOutput> {
-    let S3Request { input, headers, .. } = request;
+    let Call { store, caller, headers, .. } = call;
     let key = ObjectKey::parse(&input.key)?;
     if key.is_directory {
         return Err(Error::directory_with_content());
@@ -64,7 +62,7 @@ pub async fn create_multipart_upload(
         }
     };
     let (place, writer) = store.as_writer(caller, (bucket, &key), Action::Put(&input.key), locate).await?;
-    let metadata = Metadata::of(&headers)?;
+    let metadata = Metadata::of(headers)?;
     if !metadata.object_lock.is_empty() {
         Box::pin(store.admit_terms((caller, &writer), bucket, &key.text, metadata.object_lock)).await?;
     }
@@ -92,15 +90,11 @@ pub async fn create_multipart_upload(
     }))
 }
 
-pub async fn upload_part(
-    store: &Store,
-    caller: &Caller,
-    request: S3Request<UploadPartInput>,
-) -> Reply<UploadPartOutput> {
-    let S3Request { input, headers, trailing_headers, .. } = request;
+pub async fn upload_part(call: &Call, input: UploadPartInput) -> Reply<UploadPartOutput> {
+    let Call { store, caller, .. } = call;
     check_part_number(input.part_number)?;
     let upload = store.find_own_upload(caller, &input.bucket, &input.key, &input.upload_id).await?;
-    let body = Incoming::new(input.body, &headers, trailing_headers, upload.description.algorithm)?;
+    let body = Incoming::new(call, input.body, upload.description.algorithm)?;
     let file = store.draft_part(&upload, *body.sizes.end()).await?;
     rates::charge_to(&file, caller.uid);
     let digests = body.receive(Some(&file)).await?;
@@ -109,18 +103,13 @@ pub async fn upload_part(
     Ok(S3Response::new(with_checksum!(output, part.record.checksum)))
 }
 
-pub async fn abort_multipart_upload(
-    store: &Store,
-    caller: &Caller,
-    request: S3Request<AbortMultipartUploadInput>,
-) -> Reply<AbortMultipartUploadOutput> {
-    let input = request.input;
-    store.abort_upload(store.find_upload(caller, &input.bucket, &input.key, &input.upload_id).await?).await?;
-    Ok(S3Response::new(AbortMultipartUploadOutput::default()))
+pub async fn abort_multipart_upload(call: &Call, input: AbortMultipartUploadInput) -> Result {
+    let Call { store, caller, .. } = call;
+    store.abort_upload(store.find_upload(caller, &input.bucket, &input.key, &input.upload_id).await?).await
 }
 
-pub async fn list_parts(store: &Store, caller: &Caller, request: S3Request<ListPartsInput>) -> Reply<ListPartsOutput> {
-    let input = request.input;
+pub async fn list_parts(call: &Call, input: ListPartsInput) -> Reply<ListPartsOutput> {
+    let Call { store, caller, .. } = call;
     let (max, after) = (page_size(input.max_parts)?, input.part_number_marker.unwrap_or(0));
     let upload = store.find_upload(caller, &input.bucket, &input.key, &input.upload_id).await?;
     let mut parts = store.parts(&upload, after, max + 1).await?;
@@ -153,11 +142,10 @@ pub async fn list_parts(store: &Store, caller: &Caller, request: S3Request<ListP
 
 /// Uploads are stored in the order of their IDs, so each page reads all uploads of the bucket and keeps the first.
 pub async fn list_multipart_uploads(
-    store: &Store,
-    caller: &Caller,
-    request: S3Request<ListMultipartUploadsInput>,
+    call: &Call,
+    input: ListMultipartUploadsInput,
 ) -> Reply<ListMultipartUploadsOutput> {
-    let input = request.input;
+    let Call { store, caller, .. } = call;
     let encoding = Encoding::parse(input.encoding_type.as_ref())?;
     let (range, max) = (list::range(&input.prefix, &input.delimiter, &input.key_marker), page_size(input.max_uploads)?);
     let id_marker = input.upload_id_marker.as_deref().filter(|id| !id.is_empty());

@@ -3,10 +3,11 @@
 use dfs_client::Caller;
 use dfs_client::api::rates;
 use http::HeaderMap;
+use s3s::S3Response;
 use s3s::dto::{PutObjectInput, PutObjectOutput};
-use s3s::{S3Request, S3Response};
 
 use super::Reply;
+use crate::call::Call;
 use crate::checksum::{Checksum, checksum_type};
 use crate::error::Result;
 use crate::object_key::ObjectKey;
@@ -14,10 +15,10 @@ use crate::record::{Metadata, Object, Record};
 use crate::store::Store;
 use crate::transfer::Incoming;
 
-pub async fn put_object(store: &Store, caller: &Caller, request: S3Request<PutObjectInput>) -> Reply<PutObjectOutput> {
-    let S3Request { input, headers, trailing_headers, .. } = request;
-    let (metadata, body) = (Metadata::of(&headers)?, Incoming::new(input.body, &headers, trailing_headers, None)?);
-    let (object, checksum) = upload(store, caller, (&input.bucket, &input.key), &headers, metadata, body).await?;
+pub async fn put_object(call: &Call, input: PutObjectInput) -> Reply<PutObjectOutput> {
+    let (metadata, body) = (Metadata::of(&call.headers)?, Incoming::new(call, input.body, None)?);
+    let (object, checksum) =
+        upload(&call.store, &call.caller, (&input.bucket, &input.key), &call.headers, metadata, body).await?;
     let checksum_type = checksum.as_ref().map(|_| checksum_type(false));
     let output = PutObjectOutput {
         e_tag: Some(object.etag()),
