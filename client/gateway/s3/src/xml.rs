@@ -3,13 +3,27 @@
 use bytes::Bytes;
 use memchr::memmem;
 use quick_xml::events::{BytesText, Event};
-use s3s::xml::{Deserialize, Deserializer, Serialize, Serializer};
+use s3s::xml::{Deserialize, Deserializer, SerResult, Serialize, Serializer};
 
 use crate::error::{Error, Result};
 
+pub type Writer<'a> = Serializer<&'a mut Vec<u8>>;
+
 pub fn encode(document: &impl Serialize) -> Result<Vec<u8>> {
+    write(|out| document.serialize(out))
+}
+
+/// Encodes a response whose root element contains what `content` writes.
+pub fn response(root: &str, content: impl FnOnce(&mut Writer<'_>) -> SerResult) -> Result<Vec<u8>> {
+    write(|out| {
+        out.decl()?;
+        out.element_with_ns(root, "http://s3.amazonaws.com/doc/2006-03-01/", content)
+    })
+}
+
+fn write(content: impl FnOnce(&mut Writer<'_>) -> SerResult) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    document.serialize(&mut Serializer::new(&mut bytes)).map_err(|error| refuse!(InternalError, "{error}"))?;
+    content(&mut Serializer::new(&mut bytes)).map_err(|error| refuse!(InternalError, "{error}"))?;
     Ok(bytes)
 }
 

@@ -2,7 +2,7 @@
 
 use s3s::S3Response;
 use s3s::dto::{self, GetObjectAttributesInput, GetObjectAttributesOutput, GetObjectAttributesParts, ObjectPart};
-use s3s::xml::{SerResult, Serialize, SerializeContent, Serializer};
+use s3s::xml::SerializeContent;
 
 use super::Reply;
 use super::list::page_size;
@@ -15,22 +15,6 @@ use crate::record::Record;
 use crate::xml;
 
 const NAMES: [&str; 5] = ["Checksum", "ETag", "ObjectParts", "ObjectSize", "StorageClass"];
-
-/// In this document alone, S3 sends the ETag without quotes. s3s would add them.
-struct Attributes {
-    etag: Option<String>,
-    rest: GetObjectAttributesOutput,
-}
-
-impl Serialize for Attributes {
-    fn serialize<W: std::io::Write>(&self, out: &mut Serializer<W>) -> SerResult {
-        out.decl()?;
-        out.element_with_ns("GetObjectAttributesResponse", "http://s3.amazonaws.com/doc/2006-03-01/", |out| {
-            self.etag.iter().try_for_each(|etag| out.content("ETag", etag))?;
-            self.rest.serialize_content(out)
-        })
-    }
-}
 
 pub async fn get_object_attributes(call: &Call, input: GetObjectAttributesInput) -> Reply<GetObjectAttributesOutput> {
     let asked = Vec::from_iter(input.object_attributes.iter().flat_map(|list| list.as_str().split(',')).map(str::trim));
@@ -60,8 +44,14 @@ pub async fn get_object_attributes(call: &Call, input: GetObjectAttributesInput)
     };
     let (last_modified, version_id) = (Some(object.modified()), object.version_header());
     let mut response = S3Response::new(GetObjectAttributesOutput { last_modified, version_id, ..Default::default() });
-    let document = Attributes { etag: has_etag.then(|| record.etag.clone()), rest };
-    response.extensions.insert(Document(xml::encode(&document)?.into()));
+    let document = xml::response("GetObjectAttributesResponse", |out| {
+        // In this document alone, S3 sends the ETag without quotes. s3s would add them.
+        if has_etag {
+            out.content("ETag", &record.etag)?;
+        }
+        rest.serialize_content(out)
+    })?;
+    response.extensions.insert(Document(document.into()));
     Ok(response)
 }
 

@@ -8,7 +8,7 @@ use s3s::dto::{
     self, CommonPrefix, DeleteMarkerEntry, EncodingType, ListObjectVersionsInput, ListObjectVersionsOutput,
     ListObjectsInput, ListObjectsOutput, ListObjectsV2Input, ListObjectsV2Output, ObjectVersion,
 };
-use s3s::xml::{SerResult, Serialize, SerializeContent, Serializer};
+use s3s::xml::{SerResult, SerializeContent};
 
 use super::Reply;
 use crate::access::policy::Action;
@@ -19,6 +19,7 @@ use crate::error::Result;
 use crate::query::encode;
 use crate::record::{Object, owner};
 use crate::versions::id::VersionId;
+use crate::versions::listing::Version;
 use crate::xml;
 
 /// S3's limit for one page of keys, uploads or parts.
@@ -46,6 +47,23 @@ impl Encoding {
     pub fn apply(self, text: Option<&str>) -> Option<String> {
         text.map(|text| if self.url { encode(text) } else { text.to_owned() })
     }
+
+    /// Separates a page into its entries, which `describe` converts, and its common prefixes. It encodes all keys.
+    pub fn split<T, U>(
+        self,
+        items: impl IntoIterator<Item = (String, Option<T>)>,
+        describe: impl Fn(Option<String>, T) -> U,
+    ) -> (Vec<U>, Vec<CommonPrefix>) {
+        let (mut entries, mut prefixes) = (Vec::new(), Vec::new());
+        for (key, entry) in items {
+            let key = self.apply(Some(&key));
+            match entry {
+                Some(entry) => entries.push(describe(key, entry)),
+                None => prefixes.push(CommonPrefix { prefix: key }),
+            }
+        }
+        (entries, prefixes)
+    }
 }
 
 pub fn range(prefix: &Option<String>, delimiter: &Option<String>, marker: &Option<String>) -> KeyRange {
@@ -53,7 +71,6 @@ pub fn range(prefix: &Option<String>, delimiter: &Option<String>, marker: &Optio
     KeyRange { prefix, delimiter, marker }
 }
 
-#[derive(Default)]
 struct Listed {
     objects: Vec<dto::Object>,
     prefixes: Vec<CommonPrefix>,
@@ -66,16 +83,8 @@ async fn list(call: &Call, bucket: &str, range: &KeyRange, max: usize, encoding:
     let page = store
         .as_reader(caller, bucket, Action::List(&range.prefix), |user| store.list(user, bucket, range, max))
         .await?;
-    let mut listed = Listed { next: page.next, ..Listed::default() };
-    for (key, object) in page.items {
-        let key = encoding.apply(Some(&key));
-        let Some(object) = object else {
-            listed.prefixes.push(CommonPrefix { prefix: key });
-            continue;
-        };
-        listed.objects.push(describe(key, &object));
-    }
-    Ok(listed)
+    let (objects, prefixes) = encoding.split(page.items, |key, object| describe(key, &object));
+    Ok(Listed { objects, prefixes, next: page.next })
 }
 
 fn describe(key: Option<String>, object: &Object) -> dto::Object {
@@ -143,32 +152,6 @@ pub async fn list_objects_v2(call: &Call, input: ListObjectsV2Input) -> Reply<Li
     }))
 }
 
-/// S3 sends versions and delete markers as one sequence, by key and newest first, and clients such as `mc` rely on that.
-/// s3s would send two lists.
-struct VersionListing {
-    /// Without versions and delete markers.
-    rest: ListObjectVersionsOutput,
-    entries: Vec<VersionEntry>,
-}
-
-enum VersionEntry {
-    Marker(Box<DeleteMarkerEntry>),
-    Version(Box<ObjectVersion>),
-}
-
-impl Serialize for VersionListing {
-    fn serialize<W: std::io::Write>(&self, out: &mut Serializer<W>) -> SerResult {
-        out.decl()?;
-        out.element_with_ns("ListVersionsResult", "http://s3.amazonaws.com/doc/2006-03-01/", |out| {
-            self.rest.serialize_content(out)?;
-            self.entries.iter().try_for_each(|entry| match entry {
-                VersionEntry::Marker(marker) => out.content("DeleteMarker", &**marker),
-                VersionEntry::Version(version) => out.content("Version", &**version),
-            })
-        })
-    }
-}
-
 pub async fn list_object_versions(call: &Call, input: ListObjectVersionsInput) -> Reply<ListObjectVersionsOutput> {
     let Call { store, caller, .. } = call;
     let encoding = Encoding::parse(input.encoding_type.as_ref())?;
@@ -179,35 +162,7 @@ pub async fn list_object_versions(call: &Call, input: ListObjectVersionsInput) -
     }
     let list = |user| store.list_versions(user, &input.bucket, (&range, after), max);
     let page = store.as_reader(caller, &input.bucket, Action::ListVersions(&range.prefix), list).await?;
-    let (mut entries, mut prefixes) = (Vec::new(), Vec::new());
-    for (key, version) in page.items {
-        let key = encoding.apply(Some(&key));
-        let Some(version) = version else {
-            prefixes.push(CommonPrefix { prefix: key });
-            continue;
-        };
-        let (is_latest, version_id) = (Some(version.is_latest), Some(version.object.version_id().into()));
-        let dto::Object { checksum_algorithm, checksum_type, e_tag, key, last_modified, owner, size, .. } =
-            describe(key, &version.object);
-        entries.push(match version.is_marker {
-            true => {
-                VersionEntry::Marker(Box::new(DeleteMarkerEntry { is_latest, key, last_modified, owner, version_id }))
-            }
-            false => VersionEntry::Version(Box::new(ObjectVersion {
-                checksum_algorithm,
-                checksum_type,
-                e_tag,
-                is_latest,
-                key,
-                last_modified,
-                owner,
-                restore_status: None,
-                size,
-                storage_class: Some("STANDARD".to_owned().into()),
-                version_id,
-            })),
-        });
-    }
+    let (versions, prefixes) = encoding.split(page.items, |key, version| (key, version));
     let (next_key, next_id) = page.next.unzip();
     let rest = ListObjectVersionsOutput {
         name: Some(input.bucket),
@@ -223,7 +178,36 @@ pub async fn list_object_versions(call: &Call, input: ListObjectVersionsInput) -
         encoding_type: input.encoding_type,
         ..ListObjectVersionsOutput::default()
     };
+    // S3 sends versions and delete markers as one sequence, by key and newest first, and clients such as `mc` rely on
+    // that. s3s would send two lists.
+    let document = xml::response("ListVersionsResult", |out| {
+        rest.serialize_content(out)?;
+        versions.into_iter().try_for_each(|(key, version)| write_version(out, key, &version))
+    })?;
     let mut response = S3Response::new(ListObjectVersionsOutput::default());
-    response.extensions.insert(Document(xml::encode(&VersionListing { rest, entries })?.into()));
+    response.extensions.insert(Document(document.into()));
     Ok(response)
+}
+
+fn write_version(out: &mut xml::Writer<'_>, key: Option<String>, version: &Version) -> SerResult {
+    let (is_latest, version_id) = (Some(version.is_latest), Some(version.object.version_id().into()));
+    let dto::Object { checksum_algorithm, checksum_type, e_tag, key, last_modified, owner, size, .. } =
+        describe(key, &version.object);
+    if version.is_marker {
+        return out.content("DeleteMarker", &DeleteMarkerEntry { is_latest, key, last_modified, owner, version_id });
+    }
+    let entry = ObjectVersion {
+        checksum_algorithm,
+        checksum_type,
+        e_tag,
+        is_latest,
+        key,
+        last_modified,
+        owner,
+        restore_status: None,
+        size,
+        storage_class: Some("STANDARD".to_owned().into()),
+        version_id,
+    };
+    out.content("Version", &entry)
 }

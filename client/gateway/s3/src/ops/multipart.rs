@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use dfs_client::api::rates;
 use s3s::S3Response;
 use s3s::dto::{
-    AbortMultipartUploadInput, CommonPrefix, CreateMultipartUploadInput, CreateMultipartUploadOutput, Initiator,
+    AbortMultipartUploadInput, CreateMultipartUploadInput, CreateMultipartUploadOutput, Initiator,
     ListMultipartUploadsInput, ListMultipartUploadsOutput, ListPartsInput, ListPartsOutput, MultipartUpload, Part,
     UploadPartInput, UploadPartOutput,
 };
@@ -172,22 +172,16 @@ pub async fn list_multipart_uploads(
     }
     let is_truncated = first.len() > max && first.pop_last().is_some() && max > 0;
     let next = first.keys().next_back().filter(|_| is_truncated).cloned();
-    let (mut uploads, mut prefixes) = (Vec::new(), Vec::new());
-    for ((key, id), details) in first {
-        let key = encoding.apply(Some(&key));
-        match details {
-            None => prefixes.push(CommonPrefix { prefix: key }),
-            Some((uid, initiated)) => uploads.push(MultipartUpload {
-                key,
-                upload_id: Some(id),
-                initiated: Some(timestamp(initiated)),
-                initiator: Some(initiator(uid)),
-                owner: Some(owner(uid)),
-                storage_class: Some("STANDARD".to_owned().into()),
-                ..MultipartUpload::default()
-            }),
-        }
-    }
+    let items = first.into_iter().map(|((key, id), details)| (key, details.map(|details| (id, details))));
+    let (uploads, prefixes) = encoding.split(items, |key, (id, (uid, initiated))| MultipartUpload {
+        key,
+        upload_id: Some(id),
+        initiated: Some(timestamp(initiated)),
+        initiator: Some(initiator(uid)),
+        owner: Some(owner(uid)),
+        storage_class: Some("STANDARD".to_owned().into()),
+        ..MultipartUpload::default()
+    });
     Ok(S3Response::new(ListMultipartUploadsOutput {
         bucket: Some(input.bucket),
         prefix: encoding.apply(input.prefix.as_deref()),
