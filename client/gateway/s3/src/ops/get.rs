@@ -19,17 +19,12 @@ use crate::store::object::Found;
 use crate::transfer;
 
 pub async fn get_object(call: &Call, input: GetObjectInput) -> Reply<GetObjectOutput> {
-    let Call { store, caller, .. } = call;
-    let Found { object, file, lockable, .. } = store.read_granted(caller, target!(input)?, true).await?;
-    let (range, mut headers) = describe(call, &object, input.range, input.part_number)?;
-    store.report_encryption(&object.record, &mut headers).await;
-    if lockable.is_some() && !is_guest(caller) {
-        Box::pin(store.reported_lock_state(lockable)).await?.add_to(&mut headers);
-    }
-    let body = match file {
+    let found = call.store.read_granted(&call.caller, target!(input)?, true).await?;
+    let (range, headers) = describe(call, &found, input.range, input.part_number).await?;
+    let body = match found.file {
         Some(file) if !range.is_empty() => {
-            rates::charge_to(&file, caller.uid);
-            Some(transfer::send(file, object.attr.version, range).await?)
+            rates::charge_to(&file, call.caller.uid);
+            Some(transfer::send(file, found.object.attr.version, range).await?)
         }
         _ => None,
     };
@@ -39,20 +34,15 @@ pub async fn get_object(call: &Call, input: GetObjectInput) -> Reply<GetObjectOu
 }
 
 pub async fn head_object(call: &Call, input: HeadObjectInput) -> Reply<HeadObjectOutput> {
-    let Call { store, caller, .. } = call;
-    let Found { object, lockable, .. } = store.read_granted(caller, target!(input)?, false).await?;
-    let (_, mut headers) = describe(call, &object, input.range, input.part_number)?;
-    store.report_encryption(&object.record, &mut headers).await;
-    if lockable.is_some() && !is_guest(caller) {
-        Box::pin(store.reported_lock_state(lockable)).await?.add_to(&mut headers);
-    }
+    let found = call.store.read_granted(&call.caller, target!(input)?, false).await?;
+    let (_, headers) = describe(call, &found, input.range, input.part_number).await?;
     Ok(S3Response::with_headers(HeadObjectOutput::default(), headers))
 }
 
 /// Evaluates the preconditions, and returns the bytes to send and the headers of the response.
-fn describe(
+async fn describe(
     call: &Call,
-    object: &Object,
+    Found { object, lockable, .. }: &Found,
     range: Option<dto::Range>,
     part: Option<i32>,
 ) -> Result<(Range<u64>, HeaderMap)> {
@@ -114,6 +104,10 @@ fn describe(
     }
     let range = selected.unwrap_or(0..size);
     set(&mut headers, "content-length", (range.end - range.start).to_string());
+    call.store.report_encryption(record, &mut headers).await;
+    if lockable.is_some() && !is_guest(&call.caller) {
+        Box::pin(call.store.reported_lock_state(*lockable)).await?.add_to(&mut headers);
+    }
     Ok((range, headers))
 }
 
