@@ -35,7 +35,7 @@ use crate::form::{self, Form};
 use crate::ops::Operations;
 use crate::query::{Query, set};
 use crate::store::Store;
-use crate::{cors, encryption, keys, metrics};
+use crate::{cors, encryption, metrics};
 
 /// A parsed document is larger than its text.
 const MEMORY_PER_DOCUMENT_BYTE: u64 = 8;
@@ -73,7 +73,6 @@ struct Progress {
 pub struct Gateway {
     store: Arc<Store>,
     domains: Domains,
-    keys: Arc<keys::Cache>,
     verifier: Verifier,
     admission: Admission,
     operations: S3Service,
@@ -82,20 +81,13 @@ pub struct Gateway {
 impl Gateway {
     pub fn new(store: Arc<Store>, domains: Domains) -> Gateway {
         rates::serve(&store.dfs, rates::FrontEnd::Gateway);
-        let (keys, admission) = (Arc::new(keys::Cache::new(store.dfs.clone())), Admission::new());
+        let admission = Admission::new();
         let mut operations = S3ServiceBuilder::new(Operations);
         // s3s checks access only if it has a source of secrets. This one is empty, because it never sees a signature.
         operations.set_auth(SimpleAuth::new());
         operations.set_config(s3s_config());
         operations.set_access(admission.clone());
-        Gateway {
-            store,
-            domains,
-            verifier: Verifier::new(keys.clone()),
-            keys,
-            admission,
-            operations: operations.build(),
-        }
+        Gateway { verifier: Verifier::new(store.clone()), store, domains, admission, operations: operations.build() }
     }
 
     pub async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Response<Body> {
@@ -157,7 +149,7 @@ impl Gateway {
         }
         let bucket = address.target.as_bucket();
         let bucket = bucket.ok_or_else(|| refuse!(MethodNotAllowed, "A form must be posted to a bucket."))?;
-        let form = Form::read(&self.keys, bucket, &head.headers, body).await?;
+        let form = Form::read(&self.store, bucket, &head.headers, body).await?;
         progress.operation = Some(metrics::operation("PostObject"));
         progress.user = Some((form.caller.uid, self.admission.count_request(&form.caller)?));
         rates::charge_request(&self.store.dfs, form.caller.uid).await;
@@ -182,7 +174,11 @@ impl Gateway {
             Version::V2 | Version::V4 => {
                 let mut response = self.verifier.verify(version, address, &head, body).await?;
                 let Some(verified) = response.extensions_mut().remove::<Verified>() else { return Ok(response) };
-                (self.keys.require(&verified.access_key).await?.caller.clone(), verified.trailers, response.into_body())
+                (
+                    self.store.require_key(&verified.access_key).await?.caller.clone(),
+                    verified.trailers,
+                    response.into_body(),
+                )
             }
         };
         progress.user = Some((caller.uid, self.admission.count_request(&caller)?));

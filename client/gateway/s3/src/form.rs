@@ -24,7 +24,7 @@ use crate::query::{Query, encode, header, set};
 use crate::record::{Metadata, STORED_HEADERS};
 use crate::store::Store;
 use crate::transfer::Incoming;
-use crate::{encryption, keys, tags, xml};
+use crate::{encryption, tags, xml};
 
 /// For all fields before the file, as for the head of any request.
 const FIELDS_DEADLINE: Duration = Duration::from_secs(30);
@@ -43,13 +43,13 @@ pub struct Form {
 }
 
 impl Form {
-    pub async fn read(keys: &keys::Cache, bucket: &str, headers: &HeaderMap, body: Body) -> Result<Form> {
+    pub async fn read(store: &Store, bucket: &str, headers: &HeaderMap, body: Body) -> Result<Form> {
         let mut file = Reader::new(header(headers, "content-type").unwrap_or_default(), body)?;
         let read = tokio::time::timeout(FIELDS_DEADLINE, file.fields()).await;
         let (mut fields, file_name) =
             read.map_err(|_| refuse!(RequestTimeout, "The form's fields did not arrive within 30 s."))??;
         let signature = Signature::of(&fields)?;
-        let access_key = keys.require(signature.access_key).await?;
+        let access_key = store.require_key(signature.access_key).await?;
         signature.verify(&access_key.secret)?;
         let key = field(&fields, "key")?.replacen("${filename}", &file_name, 1);
         fields.extend([("key".to_owned(), key), ("bucket".to_owned(), bucket.to_owned())]);

@@ -4,14 +4,15 @@ use std::sync::Arc;
 
 use dfs_client::{
     Caller, DISABLED_S3_KEY_PREFIX as DISABLED, Dfs, Error, ErrorKind, InodeId, Result, S3_KEY_PREFIX as ENABLED,
-    XattrMode, XattrName, XattrValue,
+    XattrMode, XattrName,
 };
 use rand::RngExt;
 use rand::distr::{Alphanumeric, SampleString};
 use serde::{Deserialize, Serialize};
 
 use crate::accounts::GroupSource;
-use crate::recent::Recent;
+use crate::record::encode;
+use crate::store::Store;
 
 const ID_LEN: usize = 20;
 const SECRET_LEN: usize = 40;
@@ -44,8 +45,7 @@ pub async fn add(dfs: &Dfs, caller: Caller, groups_from: GroupSource) -> Result<
 }
 
 async fn store(dfs: &Dfs, prefix: &str, stored: &Stored) -> Result<()> {
-    let json = serde_json::to_vec(stored).map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
-    let (name, value) = (xattr(prefix, &stored.key.id)?, XattrValue::new(json)?);
+    let (name, value) = (xattr(prefix, &stored.key.id)?, encode(stored)?);
     dfs.set_xattr(&Caller::ROOT, InodeId::ROOT, &name, value, XattrMode::Create).await.map(drop)
 }
 
@@ -106,26 +106,19 @@ async fn discard(dfs: &Dfs, prefix: &str, id: &str) -> Result<bool> {
     }
 }
 
-/// The keys that the restore of a backup has disabled.
-pub mod disabled {
-    use super::{
-        AccessKey, DISABLED, Dfs, ENABLED, ErrorKind, Result, discard, get, read_all, read_stored, store, unknown,
+/// The keys that the restore of a backup has disabled, oldest first.
+pub async fn list_disabled_keys(dfs: &Dfs) -> Result<Vec<AccessKey>> {
+    read_all(dfs, DISABLED).await
+}
+
+/// Makes gateways accept a disabled key again. It can be repeated after a failure.
+pub async fn confirm_key(dfs: &Dfs, id: &str) -> Result<()> {
+    let Some(key) = read_stored(dfs, DISABLED, id).await? else {
+        return get(dfs, id).await?.map(drop).ok_or_else(|| unknown(id));
     };
-
-    /// Oldest first.
-    pub async fn list_disabled_keys(dfs: &Dfs) -> Result<Vec<AccessKey>> {
-        read_all(dfs, DISABLED).await
-    }
-
-    /// Makes gateways accept the key again. It can be repeated after a failure.
-    pub async fn confirm_key(dfs: &Dfs, id: &str) -> Result<()> {
-        let Some(key) = read_stored(dfs, DISABLED, id).await? else {
-            return get(dfs, id).await?.map(drop).ok_or_else(|| unknown(id));
-        };
-        match store(dfs, ENABLED, &key).await {
-            Err(error) if error.kind != ErrorKind::Exists => Err(error),
-            _ => discard(dfs, DISABLED, id).await.map(drop),
-        }
+    match store(dfs, ENABLED, &key).await {
+        Err(error) if error.kind != ErrorKind::Exists => Err(error),
+        _ => discard(dfs, DISABLED, id).await.map(drop),
     }
 }
 
@@ -141,18 +134,9 @@ fn unknown(id: &str) -> Error {
         .with_hint("`dfs s3 key list` shows the keys")
 }
 
-/// The keys that were used recently.
-pub(crate) struct Cache {
-    dfs: Dfs,
-    keys: Recent<Arc<AccessKey>>,
-}
-
-impl Cache {
-    pub fn new(dfs: Dfs) -> Cache {
-        Cache { dfs, keys: Recent::default() }
-    }
-
-    pub async fn require(&self, id: &str) -> crate::error::Result<Arc<AccessKey>> {
+impl Store {
+    /// The key with this ID, as of at most a second ago.
+    pub async fn require_key(&self, id: &str) -> crate::error::Result<Arc<AccessKey>> {
         let missing = || refuse!(InvalidAccessKeyId, "The access key does not exist, or a restore has disabled it.");
         self.keys.get(id, async { get(&self.dfs, id).await?.map(Arc::new).ok_or_else(missing) }).await
     }

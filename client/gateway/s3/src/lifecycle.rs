@@ -117,7 +117,7 @@ pub async fn sweep_bucket(store: &Store, bucket: &str, attr: &Attr, now_s: i64) 
         return Ok(());
     }
     // The lost cluster may have withdrawn the rules, and their owner needs a key to do that again.
-    if !crate::keys::disabled::list_disabled_keys(&store.dfs).await?.is_empty() {
+    if !crate::keys::list_disabled_keys(&store.dfs).await?.is_empty() {
         warn!(bucket, "lifecycle rules are suspended until all access keys are confirmed or removed");
         return Ok(());
     }

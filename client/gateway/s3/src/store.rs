@@ -23,6 +23,7 @@ use tokio_util::task::TaskTracker;
 use crate::access::Audience;
 use crate::access::policy::Action;
 use crate::error::{Error, Result, is_outdated};
+use crate::keys::AccessKey;
 use crate::object_key::ObjectKey;
 use crate::recent::Recent;
 use crate::record::{Metadata, Object, Record, XATTR, to_xattr};
@@ -47,6 +48,8 @@ pub struct Store {
     pub upload_expiry: Option<Duration>,
     /// Work that the gateway waits for when it stops.
     pub tasks: TaskTracker,
+    /// The access keys that were used recently, by ID.
+    pub keys: Arc<Recent<Arc<AccessKey>>>,
     /// By bucket; `None` for one that does not exist.
     pub settings: Arc<Recent<Option<Arc<Settings>>>>,
     /// The multipart uploads under each quota.
@@ -141,6 +144,7 @@ impl Store {
             region,
             upload_expiry: None,
             tasks: TaskTracker::new(),
+            keys: Arc::default(),
             settings: Arc::default(),
             unfinished: Arc::default(),
             unversioned: Arc::default(),

@@ -14,8 +14,8 @@ use s3s::{Body, S3, S3Request, S3Response, S3Result, StdError, TrailingHeaders};
 use super::signature::{self, Version};
 use crate::address::Address;
 use crate::error::Result;
-use crate::keys::Cache;
 use crate::query::Query;
+use crate::store::Store;
 use s3s::config::{S3Config, StaticConfigProvider};
 
 /// An extension of the verifier's response, whose body is then that of the request. Any other response is an error.
@@ -28,10 +28,10 @@ pub struct Verified {
 pub struct Verifier(S3Service);
 
 impl Verifier {
-    pub fn new(keys: Arc<Cache>) -> Verifier {
+    pub fn new(store: Arc<Store>) -> Verifier {
         let mut service = S3ServiceBuilder::new(Echo);
         service.set_config(s3s_config());
-        service.set_auth(Secrets(keys));
+        service.set_auth(Secrets(store));
         service.set_route(Echo);
         service.set_validation(Echo);
         Verifier(service.build())
@@ -78,12 +78,12 @@ pub fn s3s_config() -> Arc<StaticConfigProvider> {
     Arc::new(StaticConfigProvider::new(Arc::new(config)))
 }
 
-struct Secrets(Arc<Cache>);
+struct Secrets(Arc<Store>);
 
 #[async_trait]
 impl S3Auth for Secrets {
     async fn get_secret_key(&self, access_key: &str) -> S3Result<SecretKey> {
-        Ok(self.0.require(access_key).await?.secret.as_str().into())
+        Ok(self.0.require_key(access_key).await?.secret.as_str().into())
     }
 }
 

@@ -5,8 +5,7 @@ use dfs_cli::{units, users};
 use dfs_client::{Caller, Dfs, Options};
 use dfs_proto::Timestamp;
 use dfs_s3::GroupSource;
-use dfs_s3::keys::disabled::{confirm_key, list_disabled_keys};
-use dfs_s3::keys::{self, AccessKey};
+use dfs_s3::keys::{self, AccessKey, confirm_key, list_disabled_keys};
 use serde_json::{Value, json};
 
 /// Manage the access keys of the S3 gateway
