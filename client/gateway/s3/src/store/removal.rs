@@ -39,56 +39,45 @@ fn not_empty() -> Error {
 impl Store {
     /// Removes an object or a version if `check` accepts it. One that does not exist is no error.
     pub async fn remove(&self, caller: &Caller, target: Target<'_>, check: Option<Check<'_>>) -> Result<Removed> {
+        let key = ObjectKey::parse(target.key)?;
         for _ in 0..TRIES {
-            if let Some(removed) = self.try_remove(caller, target, check).await? {
-                return Ok(removed);
+            let place = self.locate(caller, target.bucket, &key.names).await?;
+            if let Some(versioning) = self.versioning(&place).await? {
+                return Box::pin(self.remove_versioned(caller, target, (&place, versioning), check, false)).await;
             }
+            let object = match self.object_at(caller, &place, &key).await {
+                Err(error) if is_gone(&error) => None,
+                object => object?,
+            };
+            let Some(object) = object.filter(|_| target.version.is_none_or(|id| id == VersionId::Null)) else {
+                return Ok(Removed::default());
+            };
+            if check.is_some_and(|check| !check(&object, Rank::Only)) {
+                return Err(conditions::failed());
+            }
+            let (mut directories, parent) = (place.directories(), &place.attrs[key.parents().len()]);
+            self.before_removal(caller, place.bucket(), parent).await?;
+            let removed = if key.is_directory {
+                let is_gone = self.remove_directory_object(caller, parent, key.name(), &object.attr).await;
+                is_gone.map(|is_gone| directories.truncate(directories.len() - usize::from(is_gone)))
+            } else {
+                let unchanged = Condition::Is { inode: object.attr.inode, version: object.attr.version };
+                let condition = if check.is_some() { unchanged } else { Condition::Any };
+                unlink_unversioned(&self.dfs, caller, place.bucket(), (parent.inode, key.name()), condition).await
+            };
+            match removed {
+                // Versioning has been enabled on the bucket meanwhile, or the object's directory is gone.
+                Err(error) if error.kind == ErrorKind::Stale => {
+                    self.unversioned.forget(place.bucket());
+                    continue;
+                }
+                Err(error) if error.kind == ErrorKind::Exists => return Err(conditions::conflict()),
+                Err(error) if !is_gone(&error) => return Err(error.into()),
+                _ => self.prune(caller, &directories, &key.names).await,
+            }
+            return Ok(Removed::default());
         }
         Err(Error::contended())
-    }
-
-    /// Returns `None` if versioning has been enabled on the bucket meanwhile, or the object's directory is gone.
-    async fn try_remove(
-        &self,
-        caller: &Caller,
-        target: Target<'_>,
-        check: Option<Check<'_>>,
-    ) -> Result<Option<Removed>> {
-        let key = ObjectKey::parse(target.key)?;
-        let place = self.locate(caller, target.bucket, &key.names).await?;
-        if let Some(versioning) = self.versioning(&place).await? {
-            return Box::pin(self.remove_versioned(caller, target, (&place, versioning), check, false)).await.map(Some);
-        }
-        let object = match self.object_at(caller, &place, &key).await {
-            Err(error) if is_gone(&error) => None,
-            object => object?,
-        };
-        let Some(object) = object.filter(|_| target.version.is_none_or(|id| id == VersionId::Null)) else {
-            return Ok(Some(Removed::default()));
-        };
-        if check.is_some_and(|check| !check(&object, Rank::Only)) {
-            return Err(conditions::failed());
-        }
-        let (mut directories, parent) = (place.directories(), &place.attrs[key.parents().len()]);
-        self.before_removal(caller, place.bucket(), parent).await?;
-        let removed = if key.is_directory {
-            let is_gone = self.remove_directory_object(caller, parent, key.name(), &object.attr).await;
-            is_gone.map(|is_gone| directories.truncate(directories.len() - usize::from(is_gone)))
-        } else {
-            let unchanged = Condition::Is { inode: object.attr.inode, version: object.attr.version };
-            let condition = if check.is_some() { unchanged } else { Condition::Any };
-            unlink_unversioned(&self.dfs, caller, place.bucket(), (parent.inode, key.name()), condition).await
-        };
-        match removed {
-            Err(error) if error.kind == ErrorKind::Stale => {
-                self.unversioned.forget(place.bucket());
-                return Ok(None);
-            }
-            Err(error) if error.kind == ErrorKind::Exists => return Err(conditions::conflict()),
-            Err(error) if !is_gone(&error) => return Err(error.into()),
-            _ => self.prune(caller, &directories, &key.names).await,
-        }
-        Ok(Some(Removed::default()))
     }
 
     /// Removes a bucket that has nothing but directories which were not uploaded as objects. Returns its inode.
