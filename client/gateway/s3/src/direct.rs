@@ -126,16 +126,7 @@ impl Bucket {
     /// Starts a multipart upload, and uploads its only part.
     pub async fn upload_part(&self, key: &str, content: Bytes) -> Result<Upload> {
         let (store, bucket, key) = (&self.store, self.name.clone(), key.to_owned());
-        let description = Description {
-            key: key.clone(),
-            uid: self.caller.uid,
-            owner: None,
-            metadata: Metadata::default(),
-            algorithm: None,
-            composite: true,
-            quota_directory: None,
-            expiry_s: None,
-        };
+        let description = Description { key: key.clone(), uid: self.caller.uid, composite: true, ..Default::default() };
         let inode = store.locate(&self.caller, &bucket, &[]).await?.bucket();
         let upload_id = Box::pin(store.create_upload((&bucket, inode), description)).await?;
         let upload = Box::pin(store.find_upload(&self.caller, &bucket, &key, &upload_id)).await?;

@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime};
 
 use dfs_client::{Attr, ErrorKind, FileKind, XattrName, XattrValue};
 use http::HeaderMap;
-use s3s::dto::{ETag, Owner, Timestamp};
+use s3s::dto::{ETag, Owner, Timestamp, TimestampFormat};
 use serde::{Deserialize, Serialize};
 
 use crate::access::Audience;
@@ -286,6 +286,12 @@ impl Object {
 pub fn timestamp(time: dfs_client::Timestamp) -> Timestamp {
     const END_OF_9999: i64 = 253_402_300_799;
     (SystemTime::UNIX_EPOCH + Duration::from_secs(time.secs.clamp(0, END_OF_9999) as u64)).into()
+}
+
+pub fn format_time(time: &Timestamp, format: TimestampFormat) -> Result<String> {
+    let mut text = Vec::new();
+    time.format(format, &mut text).map_err(|error| refuse!(InternalError, "{error}"))?;
+    Ok(String::from_utf8(text).unwrap_or_default())
 }
 
 pub fn owner(uid: u32) -> Owner {

@@ -37,7 +37,7 @@ const CHANGES_AT_ONCE: usize = 16;
 const SWEEP_PERIOD: Duration = Duration::from_secs(600);
 
 /// The attribute of an upload's directory. Removing it ends the upload.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Description {
     pub key: String,
     pub uid: u32,

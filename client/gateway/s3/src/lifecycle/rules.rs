@@ -5,6 +5,7 @@ use std::collections::HashSet;
 use s3s::dto::{LifecycleRule, LifecycleRuleAndOperator, NoncurrentVersionExpiration, Timestamp, TimestampFormat};
 
 use crate::error::Result;
+use crate::record::format_time;
 use crate::tags::{self, Tags};
 
 /// S3's limits.
@@ -174,9 +175,7 @@ impl Expiry {
     }
 
     fn at(date: &Timestamp) -> Result<Expiry> {
-        let mut text = Vec::new();
-        let formatted = date.format(TimestampFormat::EpochSeconds, &mut text).ok();
-        let second = formatted.and_then(|()| String::from_utf8(text).ok()?.parse::<i64>().ok());
+        let second = format_time(date, TimestampFormat::EpochSeconds).ok().and_then(|text| text.parse::<i64>().ok());
         second
             .filter(|second| second % DAY_S == 0)
             .map(Expiry::AtSecond)

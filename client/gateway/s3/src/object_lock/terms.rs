@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::error::{Error, Result};
 use crate::query::{header, set};
+use crate::record::format_time;
 
 pub const DAY_S: u64 = 86_400;
 
@@ -72,7 +73,7 @@ impl State {
     pub fn add_to(self, headers: &mut HeaderMap) {
         if let Some((mode, until)) = self.retention {
             set(headers, MODE, mode_name(mode));
-            set(headers, UNTIL, text(&date(until)).unwrap_or_default());
+            set(headers, UNTIL, format_time(&date(until), TimestampFormat::DateTime).unwrap_or_default());
         }
         if self.has_legal_hold || self.had_legal_hold {
             set(headers, LEGAL_HOLD, if self.has_legal_hold { "ON" } else { "OFF" });
@@ -124,18 +125,12 @@ fn parse_time(text: &str) -> Option<Timestamp> {
 
 /// The other formats of s3s drop a date's offset from UTC.
 pub fn time(date: &dto::Timestamp) -> Option<Timestamp> {
-    let mut seconds = Vec::new();
-    date.format(TimestampFormat::EpochSeconds, &mut seconds).ok()?;
-    let ms = (str::from_utf8(&seconds).ok()?.parse::<f64>().ok()? * 1e6).round() as i64 / 1000;
+    let seconds: f64 = format_time(date, TimestampFormat::EpochSeconds).ok()?.parse().ok()?;
+    let ms = (seconds * 1e6).round() as i64 / 1000;
     Some(Timestamp { secs: ms.div_euclid(1000), nanos: ms.rem_euclid(1000) as u32 * 1_000_000 })
 }
 
 pub fn date(time: Timestamp) -> dto::Timestamp {
     let secs = time.secs.clamp(0, jiff::Timestamp::MAX.as_second());
     (SystemTime::UNIX_EPOCH + Duration::new(secs as u64, time.nanos)).into()
-}
-
-fn text(date: &dto::Timestamp) -> Option<Vec<u8>> {
-    let mut text = Vec::new();
-    date.format(TimestampFormat::DateTime, &mut text).ok().map(|()| text)
 }

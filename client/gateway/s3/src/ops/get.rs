@@ -14,7 +14,7 @@ use crate::checksum::checksum_type;
 use crate::conditions::{self, Verdict};
 use crate::error::{Error, Result};
 use crate::query::{header, set};
-use crate::record::{DIRECTORY_TYPE, Object, STORED_HEADERS};
+use crate::record::{DIRECTORY_TYPE, Object, STORED_HEADERS, format_time};
 use crate::store::object::Found;
 use crate::transfer;
 
@@ -47,10 +47,7 @@ async fn describe(
     part: Option<i32>,
 ) -> Result<(Range<u64>, HeaderMap)> {
     let (record, size, mut headers) = (&object.record, object.size(), HeaderMap::new());
-    let mut modified = Vec::new();
-    let formatted = object.modified().format(TimestampFormat::HttpDate, &mut modified);
-    formatted.map_err(|error| refuse!(InternalError, "{error}"))?;
-    set(&mut headers, "last-modified", modified);
+    set(&mut headers, "last-modified", format_time(&object.modified(), TimestampFormat::HttpDate)?);
     set(&mut headers, "etag", format!("\"{}\"", record.etag));
     if let Some(id) = object.version_header() {
         set(&mut headers, "x-amz-version-id", id);

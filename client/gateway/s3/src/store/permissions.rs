@@ -2,6 +2,7 @@
 
 use dfs_client::files::keep::{self, Access};
 use dfs_client::files::reserved::S3_TIME;
+use dfs_client::proto::attr::mode_bits::{SET_GID, STICKY};
 use dfs_client::proto::xattr::{ACCESS_ACL, DEFAULT_ACL};
 use dfs_client::{AccessAcl, Attr, Caller, FileKind, Result, XattrKinds, XattrMode, XattrName};
 
@@ -9,9 +10,6 @@ use super::{Store, UMASK};
 use crate::object_key::ObjectKey;
 use crate::record::XATTR;
 use crate::versions::entry::{READ, SEARCH};
-
-const SET_GID: u16 = 0o2000;
-pub const STICKY: u16 = 0o1000;
 
 /// How a directory compares with the one that an upload would create in its place.
 #[derive(Clone, Copy, PartialEq, Eq)]

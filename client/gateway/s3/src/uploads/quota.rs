@@ -7,6 +7,7 @@
 
 use dfs_client::admin::QuotaDomain;
 use dfs_client::api::owners;
+use dfs_client::proto::attr::mode_bits::SET_GID;
 use dfs_client::{Attr, Caller, ErrorKind, FileKind, InodeId, QuotaRedirect, SetAttr, XattrMode};
 use futures::{StreamExt, TryStreamExt};
 
@@ -21,8 +22,6 @@ use crate::store::{Place, Store};
 /// more writes of the same size. An exact count takes one request to the leader for each upload.
 const MARGIN: Amount = Amount { bytes: 1 << 30, files: 10_000 };
 const MARGIN_WRITES: u64 = 128;
-
-const SET_GROUP_ID: u16 = 0o2000;
 
 #[derive(Clone, Copy, Default)]
 pub struct Amount {
@@ -73,7 +72,7 @@ fn prefix_of(place: &Place, key: &ObjectKey, directory: InodeId) -> Option<Strin
 /// The user and the group of a file that `writer` would create at a place.
 pub fn owner_of_new(place: &Place, writer: &Caller) -> (u32, u32) {
     let directory = place.attrs.iter().rfind(|attr| attr.kind == FileKind::Directory);
-    (writer.uid, directory.filter(|attr| attr.mode & SET_GROUP_ID != 0).map_or(writer.gid, |attr| attr.gid))
+    (writer.uid, directory.filter(|attr| attr.mode & SET_GID != 0).map_or(writer.gid, |attr| attr.gid))
 }
 
 impl Store {

@@ -57,6 +57,7 @@ impl Store {
         versioning: Versioning,
     ) -> Result<Change<'_>> {
         let lock = KeyLock::take(self, self.ensure_history(inode).await?, &key.text).await?;
+        let history = History::new(&self.dfs, Some(lock.history));
         for _ in 0..TRIES {
             let place = self.locate(caller, bucket, &key.names).await?;
             if place.bucket() != inode {
@@ -73,13 +74,10 @@ impl Store {
             if let Some(file) = &mut current
                 && file.may_hide_null()
             {
-                Box::pin(History::new(&self.dfs, Some(lock.history)).keep_old_null(versioning, &key.text, file))
-                    .await?;
+                Box::pin(history.keep_old_null(versioning, &key.text, file)).await?;
             }
             let copy = match current.as_mut().filter(|_| versioning.locks) {
-                Some(current) => {
-                    Box::pin(History::new(&self.dfs, Some(lock.history)).copy_of(&key.text, current)).await?
-                }
+                Some(current) => Box::pin(history.copy_of(&key.text, current)).await?,
                 None => None,
             };
             let (key, is_enabled) = (key.text.clone(), versioning.enabled);

@@ -9,10 +9,10 @@ use dfs_client::proto::msg::qualifier::Qualifier;
 use dfs_client::{
     Caller, ErrorKind, InodeId, LockClaim, LockMode, LockOwner, LockRange, LockSpace, Options, SessionId,
 };
-use ring::digest::{SHA256, digest};
 use tokio::time::{Instant, sleep};
 
 use crate::error::Result;
+use crate::record::key_hash;
 use crate::store::Store;
 
 /// Longer than the lease of a gateway that died with the lock, and shorter than the minute for which SDKs wait.
@@ -34,7 +34,7 @@ pub struct KeyLock<'a> {
 
 impl<'a> KeyLock<'a> {
     pub async fn take(store: &'a Store, history: InodeId, key: &str) -> Result<KeyLock<'a>> {
-        let at = digest(&SHA256, key.as_bytes()).as_ref()[..8].iter().fold(0, |at, byte| at << 8 | u64::from(*byte));
+        let at = key_hash(key);
         let claim = LockClaim {
             owner: LockOwner { space: LockSpace::Range, number: NEXT_OWNER.fetch_add(1, Ordering::Relaxed) },
             range: LockRange { first: at, last: at },

@@ -17,7 +17,7 @@ use super::entry::{Content, Entry, Permissions};
 use super::history::Archived;
 use super::id::VersionId;
 use crate::object_lock::Terms;
-use crate::record::{Object, Record, XATTR, encode};
+use crate::record::{Object, Record, XATTR};
 use crate::settings::Kind;
 
 impl Change<'_> {
@@ -57,15 +57,13 @@ impl Change<'_> {
 
     /// Gives a version its lockable file, which it lacks so far.
     pub async fn make_lockable(&mut self, id: VersionId) -> Result<InodeId> {
-        let current = self.current.clone().filter(|current| current.version_id() == id);
-        let is_copy = current.is_some();
-        let old = match current {
-            Some(Object { attr, record }) => {
-                // A mirror carries only the IDs that are recorded.
-                self.set_xattr(&ROOT, attr.inode, XATTR.clone(), encode(&record.for_file(&attr))?).await?;
-                self.archive_current().await?
-            }
-            None => self.history().find(&self.key, self.current.as_ref(), id).await?,
+        let is_copy = self.current.as_ref().is_some_and(|current| current.version_id() == id);
+        let old = if is_copy {
+            // A mirror carries only the IDs that are recorded.
+            self.record_id().await?;
+            self.archive_current().await?
+        } else {
+            self.history().find(&self.key, self.current.as_ref(), id).await?
         };
         let Archived { entry, attr, .. } = old.ok_or_else(changed)?;
         let successor = if is_copy { Some(entry.position) } else { entry.successor };

@@ -1,5 +1,6 @@
 //! Deletion in a versioned bucket. Deleting a key adds a delete marker, and deleting a version removes it permanently.
 
+use dfs_client::proto::attr::mode_bits::STICKY;
 use dfs_client::proto::msg::meta::Op;
 use dfs_client::proto::trash::records::SKIP;
 use dfs_client::{Attr, Caller, ErrorKind, File, FileKind, RenameMode, SetAttr};
@@ -15,7 +16,6 @@ use crate::error::{Error, Result, is_outdated};
 use crate::object_key::ObjectKey;
 use crate::record::{Object, XATTR, encode};
 use crate::settings::{Kind, require_owner};
-use crate::store::permissions::STICKY;
 use crate::store::removal::{Check, Rank, Removed};
 use crate::store::{Place, Store, TRIES, Target};
 use crate::{conditions, object_lock};

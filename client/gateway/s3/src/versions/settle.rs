@@ -105,7 +105,7 @@ impl Change<'_> {
         Ok(())
     }
 
-    /// Records the corrected ID of the key's file, which would otherwise take over the ID of a deleted version.
+    /// Records the ID of the key's file. A file with a corrected ID would otherwise take over that of a deleted version.
     pub(super) async fn record_id(&mut self) -> Result<()> {
         let Some(Object { attr, record }) = self.current.clone() else { return Ok(()) };
         self.set_xattr(&ROOT, attr.inode, XATTR.clone(), encode(&record.for_file(&attr))?).await
