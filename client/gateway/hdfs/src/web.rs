@@ -86,7 +86,7 @@ pub async fn serve(shared: Arc<Shared>, stream: TcpStream, peer: Peer) -> io::Re
 
 async fn answer(shared: Arc<Shared>, peer: Peer, request: http::Request<Incoming>) -> Response {
     let (start, mut proof) = (Instant::now(), None);
-    let (name, result) = match execute(shared, peer, request, &mut proof).await {
+    let (name, result) = match execute(&shared, &peer, request, &mut proof).await {
         Ok(served) => served,
         Err(exception) => (metrics::UNKNOWN.to_owned(), Err(exception)),
     };
@@ -99,30 +99,31 @@ async fn answer(shared: Arc<Shared>, peer: Peer, request: http::Request<Incoming
 
 /// Returns the operation's name with its result, or the reason why no operation ran.
 async fn execute(
-    shared: Arc<Shared>,
-    peer: Peer,
+    shared: &Arc<Shared>,
+    peer: &Peer,
     request: http::Request<Incoming>,
     proof: &mut Option<HeaderValue>,
 ) -> Result<(String, Result<Response>)> {
     let (head, body) = request.into_parts();
     browsers::admit(&shared.fs.config, &head.headers, shared.fs.config.kerberos.is_some())?;
     let request = Request::parse(head.uri.path(), head.uri.query().unwrap_or_default())?;
-    let login = auth::log_in(&shared, &request, &head.headers, proof).await?;
+    let login = auth::log_in(shared, &request, &head.headers, proof).await?;
     shared.contact.require()?;
-    let identity = login.identify(&shared, peer.client).await?;
+    let identity = login.identify(shared, peer.client).await?;
     if head.method != Method::GET {
         identity.require_may_change()?;
     }
     rates::charge_request(&shared.fs.dfs, identity.caller.uid).await;
-    let host = head.headers.get(HOST).and_then(|host| host.to_str().ok()).map(str::to_owned);
-    let call = Call { shared, peer, login, identity, request, host };
+    let host = head.headers.get(HOST).and_then(|host| host.to_str().ok());
+    let (user, caller, path) = (identity.name.as_str(), &identity.caller, &request.path);
+    let call = Call { shared, fs: &shared.fs, peer, login: &login, user, caller, path, request: &request, host };
     let running = HadoopCall::default().scope(call.run(head.method.as_str(), body)?);
     let result = match head.method {
-        Method::GET => call.shared.contact.guard(running).await.and_then(|result| result),
+        Method::GET => shared.contact.guard(running).await.and_then(|result| result),
         // WebHDFS has no call IDs by which another gateway could recognise a retry.
         _ => running.await.map_err(Exception::without_failover),
     };
-    Ok((call.request.op.clone(), result.map_err(|exception| call.identity.explain(exception))))
+    Ok((request.op.clone(), result.map_err(|exception| identity.explain(exception))))
 }
 
 fn failure(exception: &Exception) -> Response {

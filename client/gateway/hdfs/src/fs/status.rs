@@ -6,7 +6,7 @@ use dfs_client::{Attr, Caller, FileKind, Summary, XattrKinds};
 
 use super::snapshots::is_listing;
 use super::{Fs, Limits, READ};
-use crate::exception::{At, Result};
+use crate::exception::{At, Class, Exception, Result};
 use crate::path::Path;
 
 /// As in HDFS.
@@ -68,6 +68,11 @@ impl Fs {
         let attr = if follow { self.lookup(caller, path).await? } else { self.lookup_link(caller, path).await? };
         let Some(attr) = attr else { return Ok(None) };
         Ok(Some(self.describe(caller, attr, String::new()).await))
+    }
+
+    pub async fn link_target(&self, caller: &Caller, path: &Path) -> Result<String> {
+        let status = self.status(caller, path, false).await?.ok_or_else(|| Exception::not_found(path))?;
+        status.symlink.ok_or_else(|| Class::Io.with(format!("Path {path} is not a symbolic link")))
     }
 
     /// The entries after the name `after`, without those whose names are not UTF-8. A file lists as itself.

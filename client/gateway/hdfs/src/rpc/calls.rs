@@ -204,10 +204,7 @@ impl Call<'_> {
     }
 
     async fn link_target(&self) -> Reply {
-        let path = self.path()?;
-        let status = self.fs.status(self.caller, &path, false).await?.ok_or_else(|| Exception::not_found(&path))?;
-        let text = status.symlink.ok_or_else(|| Class::Io.with(format!("Path {path} is not a symbolic link")))?;
-        reply(Text { text })
+        reply(Text { text: self.fs.link_target(self.caller, &self.path()?).await? })
     }
 
     async fn listing(&self) -> Reply {

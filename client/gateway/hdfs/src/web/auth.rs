@@ -79,25 +79,25 @@ fn parse_token(text: &str) -> Result<Token> {
     from_url(text).ok_or_else(|| Class::InvalidToken.with("the delegation token is malformed"))
 }
 
-impl Call {
+impl Call<'_> {
     pub(super) async fn issue_token(&self) -> Reply {
         let Ok(tokens) = self.shared.tokens() else { return object(json!({"Token": null})) };
         let given = |name: &str, default: &str| self.request.text(name).unwrap_or(default).to_owned();
         let is_https = self.base_url()?.starts_with("https:");
-        let mut token = tokens.issue(&self.login, &given("renewer", &self.login.user), Duration::MAX).await?;
+        let mut token = tokens.issue(self.login, &given("renewer", &self.login.user), Duration::MAX).await?;
         token.kind = given("kind", if is_https { "SWEBHDFS delegation" } else { "WEBHDFS delegation" });
-        token.service = given("service", self.host.as_deref().unwrap_or_default());
+        token.service = given("service", self.host.unwrap_or_default());
         object(json!({"Token": {"urlString": to_url(&token)}}))
     }
 
     pub(super) async fn renew_token(&self) -> Reply {
         let token = parse_token(self.request.required("token")?)?;
-        let expiry_ms = self.shared.tokens()?.renew(&self.login, &token).await?;
+        let expiry_ms = self.shared.tokens()?.renew(self.login, &token).await?;
         object(json!({"long": expiry_ms}))
     }
 
     pub(super) async fn cancel_token(&self) -> Reply {
-        self.shared.tokens()?.cancel(&self.login, &parse_token(self.request.required("token")?)?).await?;
+        self.shared.tokens()?.cancel(self.login, &parse_token(self.request.required("token")?)?).await?;
         Ok(empty(StatusCode::OK))
     }
 
@@ -105,7 +105,7 @@ impl Call {
     pub(super) async fn redirect_credential(&self) -> Result<String> {
         let original = match self.login.method {
             Method::Simple => return Ok(String::new()),
-            Method::Kerberos => self.shared.tokens()?.issue(&self.login, "", REDIRECT_LIFETIME).await?,
+            Method::Kerberos => self.shared.tokens()?.issue(self.login, "", REDIRECT_LIFETIME).await?,
             Method::Token => parse_token(self.request.required(DELEGATION)?)?,
         };
         let token = self.shared.tokens()?.for_redirect(original.identifier, &self.request.scope());

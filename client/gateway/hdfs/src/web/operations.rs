@@ -21,21 +21,24 @@ use crate::fs::acl::{Change, parse_rights};
 use crate::fs::{Fs, Limits, Mode, Page, READ, Span, UNCHANGED, xattr_mode};
 use crate::path::Path;
 use crate::server::{Peer, Shared};
-use crate::users::Identity;
 
-pub struct Call {
-    pub shared: Arc<Shared>,
-    pub peer: Peer,
-    pub login: Login,
-    pub identity: Identity,
-    pub request: Request,
+pub struct Call<'a> {
+    pub shared: &'a Arc<Shared>,
+    pub fs: &'a Fs,
+    pub peer: &'a Peer,
+    pub login: &'a Login,
+    /// The caller's name.
+    pub user: &'a str,
+    pub caller: &'a Caller,
+    pub path: &'a Path,
+    pub request: &'a Request,
     /// The `Host` header.
-    pub host: Option<String>,
+    pub host: Option<&'a str>,
 }
 
 pub type Reply = Result<Response>;
 
-impl Call {
+impl Call<'_> {
     /// Fails if there is no such operation.
     pub fn run(&self, method: &str, body: Incoming) -> Result<BoxFuture<'_, Reply>> {
         let known = |value: Value| -> BoxFuture<'static, Reply> { Box::pin(std::future::ready(object(value))) };
@@ -93,31 +96,22 @@ impl Call {
             ("PUT", "RENEWDELEGATIONTOKEN") => Box::pin(self.renew_token()),
             ("PUT", "CANCELDELEGATIONTOKEN") => Box::pin(self.cancel_token()),
 
-            ("GET", "GETHOMEDIRECTORY") => known(json!({"Path": format!("/user/{}", self.identity.name)})),
-            ("GET", "GETTRASHROOT") => known(json!({"Path": format!("/user/{}/.Trash", self.identity.name)})),
+            ("GET", "GETHOMEDIRECTORY") => known(json!({"Path": format!("/user/{}", self.user)})),
+            ("GET", "GETTRASHROOT") => known(json!({"Path": format!("/user/{}/.Trash", self.user)})),
             ("GET", "GETSERVERDEFAULTS") => known(json!({"FsServerDefaults": {
-                "blockSize": self.fs().config.block_bytes,
+                "blockSize": self.fs.config.block_bytes,
                 "bytesPerChecksum": CHUNK_BYTES,
                 "checksumType": Kind::Crc32c as u32,
                 "writePacketSize": 65_536,
                 "fileBufferSize": 4096,
-                "replication": self.fs().config.replication,
-                "encryptDataTransfer": self.shared.fs.config.kerberos.as_ref().is_some_and(Kerberos::encrypts_data),
-                "trashInterval": self.fs().config.trash_minutes,
+                "replication": self.fs.config.replication,
+                "encryptDataTransfer": self.fs.config.kerberos.as_ref().is_some_and(Kerberos::encrypts_data),
+                "trashInterval": self.fs.config.trash_minutes,
                 "keyProviderUri": "",
             }})),
             (_, op) => return Err(invalid("op", &format!("a {method:.20} operation that dfs supports, not {op:.50}"))),
         };
         Ok(running)
-    }
-
-    pub(super) fn fs(&self) -> &Fs {
-        &self.shared.fs
-    }
-
-    /// The values that nearly every operation needs.
-    pub(super) fn parts(&self) -> (&Fs, &Caller, &Path) {
-        (&self.shared.fs, &self.identity.caller, &self.request.path)
     }
 
     pub(super) fn mode(&self, default: u64) -> Result<Mode> {
@@ -126,69 +120,62 @@ impl Call {
     }
 
     async fn status(&self, follow: bool) -> Reply {
-        let (fs, caller, path) = self.parts();
+        let Call { fs, caller, path, .. } = *self;
         let status = fs.status(caller, path, follow).await?.ok_or_else(|| Exception::not_found(path))?;
         object(json!({"FileStatus": objects::status(&status)}))
     }
 
     async fn link_target(&self) -> Reply {
-        let (fs, caller, path) = self.parts();
-        let status = fs.status(caller, path, false).await?.ok_or_else(|| Exception::not_found(path))?;
-        let target = status.symlink.ok_or_else(|| Class::Io.with(format!("Path {path} is not a symbolic link")))?;
-        object(json!({"Path": target}))
+        object(json!({"Path": self.fs.link_target(self.caller, self.path).await?}))
     }
 
     /// Sends a page at a time, so that a large directory does not fill the gateway's memory.
     async fn list(&self) -> Reply {
-        let (fs, caller, path) = self.parts();
+        let Call { fs, caller, path, .. } = *self;
         let first = page(fs, caller, path, "").await?;
         let pages = Pages { shared: self.shared.clone(), caller: caller.clone(), path: path.clone() };
         Ok(streamed(JSON, futures::stream::try_unfold((pages, Step::First(first)), Pages::next)))
     }
 
     async fn list_batch(&self) -> Reply {
-        let (fs, caller, path) = self.parts();
-        let page = page(fs, caller, path, self.request.text("startafter").unwrap_or_default()).await?;
+        let page = page(self.fs, self.caller, self.path, self.request.text("startafter").unwrap_or_default()).await?;
         let statuses: Vec<Value> = page.entries.iter().map(objects::status).collect();
         let partial = json!({"FileStatuses": {"FileStatus": statuses}});
         object(json!({"DirectoryListing": {"partialListing": partial, "remainingEntries": u8::from(page.more)}}))
     }
 
     async fn summary(&self, key: &str) -> Reply {
-        let (fs, caller, path) = self.parts();
-        let (summary, limits) = fs.summary(caller, path).await?;
+        let (summary, limits) = self.fs.summary(self.caller, self.path).await?;
         object(json!({key: objects::summary(&summary, limits)}))
     }
 
     async fn locations(&self, describe: fn(&Attr, &[Span]) -> Value) -> Reply {
-        let (fs, caller, path) = self.parts();
+        let Call { fs, caller, path, .. } = *self;
         let (offset, len) = (self.request.number("offset")?, self.request.number("length")?);
         let file = fs.permitted_file(caller, path, READ).await?;
-        let spans = fs.spans(caller, &self.peer, &file, offset.unwrap_or(0), len.unwrap_or(u64::MAX)).await?;
+        let spans = fs.spans(caller, self.peer, &file, offset.unwrap_or(0), len.unwrap_or(u64::MAX)).await?;
         object(describe(&file, &spans))
     }
 
     async fn space(&self) -> Reply {
-        let space = self.fs().dfs.statfs().await?;
+        let space = self.fs.dfs.statfs().await?;
         let used = space.total_bytes.saturating_sub(space.free_bytes);
         object(json!({"FsStatus": {"capacity": space.total_bytes, "used": used, "remaining": space.free_bytes}}))
     }
 
     async fn check_access(&self) -> Reply {
-        let (fs, caller, path) = self.parts();
         let mask =
             parse_rights(self.request.required("fsaction")?).ok_or_else(|| invalid("fsaction", "rwx, r-- etc."))?;
-        fs.check_access(caller, path, mask).await.map(done)
+        self.fs.check_access(self.caller, self.path, mask).await.map(done)
     }
 
     async fn mkdirs(&self) -> Reply {
-        let (fs, caller, path) = self.parts();
-        fs.mkdirs(caller, path, self.mode(0o755)?, true).await?;
+        self.fs.mkdirs(self.caller, self.path, self.mode(0o755)?, true).await?;
         boolean(true)
     }
 
     async fn rename(&self) -> Reply {
-        let (fs, caller, path) = self.parts();
+        let Call { fs, caller, path, .. } = *self;
         let to = Path::parse(self.request.required("destination")?)?;
         if self.request.text("renameoptions").is_none() {
             return boolean(fs.rename(caller, path, &to).await?);
@@ -197,61 +184,54 @@ impl Call {
     }
 
     async fn delete(&self) -> Reply {
-        let (fs, caller, path) = self.parts();
-        boolean(fs.delete(caller, path, self.request.flag("recursive", false)?).await?)
+        boolean(self.fs.delete(self.caller, self.path, self.request.flag("recursive", false)?).await?)
     }
 
     async fn concat(&self) -> Reply {
-        let (fs, caller, path) = self.parts();
         let sources = self.request.required("sources")?.split(',').map(Path::parse).collect::<Result<Vec<_>>>()?;
-        fs.concat(caller, path, &sources).await.map(done)
+        self.fs.concat(self.caller, self.path, &sources).await.map(done)
     }
 
     async fn set_permission(&self) -> Reply {
-        let (fs, caller, path) = self.parts();
-        fs.set_permission(caller, path, self.request.permission("permission")?.unwrap_or(0o755)).await.map(done)
+        let permission = self.request.permission("permission")?.unwrap_or(0o755);
+        self.fs.set_permission(self.caller, self.path, permission).await.map(done)
     }
 
     async fn set_owner(&self) -> Reply {
-        let (fs, caller, path) = self.parts();
         let (user, group) = (self.request.text("owner"), self.request.text("group"));
         user.or(group).ok_or_else(|| missing("owner"))?;
-        fs.set_owner(caller, path, user.unwrap_or_default(), group.unwrap_or_default()).await.map(done)
+        self.fs.set_owner(self.caller, self.path, user.unwrap_or_default(), group.unwrap_or_default()).await.map(done)
     }
 
     async fn set_times(&self) -> Reply {
-        let (fs, caller, path) = self.parts();
         let (mtime_ms, atime_ms) = (self.request.number("modificationtime")?, self.request.number("accesstime")?);
-        fs.set_times(caller, path, mtime_ms.unwrap_or(-1), atime_ms.unwrap_or(-1)).await.map(done)
+        self.fs.set_times(self.caller, self.path, mtime_ms.unwrap_or(-1), atime_ms.unwrap_or(-1)).await.map(done)
     }
 
     async fn set_replication(&self) -> Reply {
-        let (fs, caller, path) = self.parts();
+        let Call { fs, caller, path, .. } = *self;
         let wanted = self.request.number("replication")?.unwrap_or(u64::from(fs.config.replication));
         boolean(fs.set_replication(caller, path, wanted).await?)
     }
 
     async fn set_quota(&self) -> Reply {
-        let (fs, caller, path) = self.parts();
         let names = self.request.number("namespacequota")?.unwrap_or(UNCHANGED);
         let space_bytes = self.request.number("storagespacequota")?.unwrap_or(UNCHANGED);
-        fs.set_quota(caller, path, Limits { names, space_bytes }).await.map(done)
+        self.fs.set_quota(self.caller, self.path, Limits { names, space_bytes }).await.map(done)
     }
 
     async fn set_xattr(&self) -> Reply {
-        let ((fs, caller, path), request) = (self.parts(), &self.request);
+        let Call { fs, caller, path, request, .. } = *self;
         let mode = xattr_mode(request.lists("flag", "create"), request.lists("flag", "replace"));
         fs.set_xattr(caller, path, request.required("xattr.name")?, request.xattr_value()?, mode).await.map(done)
     }
 
     async fn remove_xattr(&self) -> Reply {
-        let (fs, caller, path) = self.parts();
-        fs.remove_xattr(caller, path, self.request.required("xattr.name")?).await.map(done)
+        self.fs.remove_xattr(self.caller, self.path, self.request.required("xattr.name")?).await.map(done)
     }
 
     async fn xattrs(&self) -> Reply {
-        let (fs, caller, path) = self.parts();
-        let found = fs.xattrs(caller, path, self.request.all("xattr.name")).await?;
+        let found = self.fs.xattrs(self.caller, self.path, self.request.all("xattr.name")).await?;
         let encode = |value: &[u8]| match self.request.text("encoding").map(str::to_ascii_lowercase).as_deref() {
             Some("hex") => format!("0x{}", hex(value)),
             Some("base64") => format!("0s{}", STANDARD.encode(value)),
@@ -264,14 +244,12 @@ impl Call {
 
     /// The names are a JSON array inside a string.
     async fn xattr_names(&self) -> Reply {
-        let (fs, caller, path) = self.parts();
-        let names = Value::from(fs.xattr_names(caller, path).await?);
+        let names = Value::from(self.fs.xattr_names(self.caller, self.path).await?);
         object(json!({"XAttrNames": names.to_string()}))
     }
 
     async fn acl(&self) -> Reply {
-        let (fs, caller, path) = self.parts();
-        let (status, entries) = fs.acl(caller, path).await?;
+        let (status, entries) = self.fs.acl(self.caller, self.path).await?;
         object(json!({"AclStatus": {
             "owner": status.owner,
             "group": status.group,
@@ -282,12 +260,11 @@ impl Call {
     }
 
     async fn change_acl(&self, change: Change) -> Reply {
-        let (fs, caller, path) = self.parts();
         let entries = match change {
             Change::RemoveDefault | Change::RemoveAll => Vec::new(),
             _ => self.request.acl(change != Change::RemoveEntries)?,
         };
-        fs.change_acl(caller, path, change, &entries).await.map(done)
+        self.fs.change_acl(self.caller, self.path, change, &entries).await.map(done)
     }
 }
 

@@ -11,33 +11,28 @@ use crate::fs::snapshots::snapshot_path;
 const NAME: &str = "snapshotname";
 const OLD_NAME: &str = "oldsnapshotname";
 
-impl Call {
+impl Call<'_> {
     pub(super) async fn allow_snapshots(&self, is_allowed: bool) -> Reply {
-        let (fs, caller, path) = self.parts();
-        fs.allow_snapshots(caller, path, is_allowed).await.map(done)
+        self.fs.allow_snapshots(self.caller, self.path, is_allowed).await.map(done)
     }
 
     pub(super) async fn create_snapshot(&self) -> Reply {
-        let (fs, caller, path) = self.parts();
-        let created = fs.create_snapshot(caller, path, self.request.text(NAME).unwrap_or_default()).await?;
-        object(json!({"Path": created}))
+        let name = self.request.text(NAME).unwrap_or_default();
+        object(json!({"Path": self.fs.create_snapshot(self.caller, self.path, name).await?}))
     }
 
     pub(super) async fn delete_snapshot(&self) -> Reply {
-        let (fs, caller, path) = self.parts();
-        fs.change_snapshot(caller, path, self.request.required(NAME)?, None).await.map(done)
+        self.fs.change_snapshot(self.caller, self.path, self.request.required(NAME)?, None).await.map(done)
     }
 
     pub(super) async fn rename_snapshot(&self) -> Reply {
-        let (fs, caller, path) = self.parts();
-        fs.change_snapshot(caller, path, self.request.required(OLD_NAME)?, Some(self.request.required(NAME)?))
-            .await
-            .map(done)
+        let (old, new) = (self.request.required(OLD_NAME)?, self.request.required(NAME)?);
+        self.fs.change_snapshot(self.caller, self.path, old, Some(new)).await.map(done)
     }
 
     pub(super) async fn snapshottable_directories(&self) -> Reply {
         let mut list = Vec::new();
-        for dir in self.fs().snapshottable_directories(&self.identity.caller).await? {
+        for dir in self.fs.snapshottable_directories(self.caller).await? {
             list.push(json!({
                 "dirStatus": objects::status(&dir.status),
                 "parentFullPath": dir.parent,
@@ -49,7 +44,8 @@ impl Call {
     }
 
     pub(super) async fn snapshot_listing(&self) -> Reply {
-        let ((fs, caller, path), mut list) = (self.parts(), Vec::new());
+        let Call { fs, caller, path, .. } = *self;
+        let mut list = Vec::new();
         for (id, status) in fs.snapshot_listing(caller, path).await? {
             list.push(json!({
                 "dirStatus": objects::status(&status),
@@ -62,7 +58,8 @@ impl Call {
     }
 
     pub(super) async fn snapshot_diff(&self) -> Reply {
-        let ((fs, caller, path), [from, to]) = (self.parts(), self.compared());
+        let Call { fs, caller, path, .. } = *self;
+        let [from, to] = self.compared();
         let entries = fs.snapshot_diff(caller, path, from, to).await?.whole()?;
         object(json!({"SnapshotDiffReport": {
             "snapshotRoot": path.to_string(),
@@ -73,9 +70,9 @@ impl Call {
     }
 
     pub(super) async fn snapshot_diff_listing(&self) -> Reply {
-        let ((fs, caller, path), [from, to]) = (self.parts(), self.compared());
+        let [from, to] = self.compared();
         let start = self.request.number("snapshotdiffindex")?.unwrap_or(-1);
-        let page = fs.snapshot_diff(caller, path, from, to).await?.page(start);
+        let page = self.fs.snapshot_diff(self.caller, self.path, from, to).await?.page(start);
         let list = |entries: Vec<Listed>| Value::from_iter(entries.into_iter().map(listed));
         object(json!({"SnapshotDiffReportListing": {
             "modifyList": list(page.modified),

@@ -26,9 +26,9 @@ use crate::server::STREAM_DEADLINE;
 /// A third of a lease's duration.
 const RENEW_INTERVAL: Duration = Duration::from_secs(20);
 
-impl Call {
+impl Call<'_> {
     pub(super) async fn open(&self) -> Reply {
-        let (fs, caller, path) = self.parts();
+        let Call { fs, caller, path, .. } = *self;
         let (offset, wanted) = (self.request.number("offset")?.unwrap_or(0), self.request.number("length")?);
         let available = |size: u64| {
             let message = || format!("Offset={offset} out of the range [0, {size}); OPEN, path={path}");
@@ -46,7 +46,7 @@ impl Call {
     }
 
     async fn open_file(&self) -> Result<File> {
-        let (fs, caller, path) = self.parts();
+        let Call { fs, caller, path, .. } = *self;
         fs.dfs.open(caller, fs.file(caller, path).await?.inode, OpenMode::READ).await.at(path)
     }
 
@@ -54,10 +54,11 @@ impl Call {
         if self.request.flag("noredirect", false)? {
             return self.redirect().await;
         }
-        let ((fs, caller, _), file) = (self.parts(), self.open_file().await?);
+        let Call { fs, caller, .. } = *self;
+        let file = self.open_file().await?;
         let (attr, mut md5s) = (file.attr(), Vec::new());
         let scheme = Scheme::recorded(&fs.dfs, attr.inode).await?;
-        for span in fs.spans(caller, &self.peer, &attr, 0, u64::MAX).await? {
+        for span in fs.spans(caller, self.peer, &attr, 0, u64::MAX).await? {
             md5s.extend(checksum::md5_of_crcs(scheme, &file, span.offset, span.len).await?);
         }
         let (algorithm, bytes) = checksum::of_file(scheme, md5s, fs.config.block_bytes);
@@ -65,7 +66,7 @@ impl Call {
     }
 
     pub(super) async fn create(&self, body: Incoming) -> Reply {
-        let ((fs, caller, path), request) = (self.parts(), &self.request);
+        let Call { fs, caller, path, request, .. } = *self;
         if request.lists("createflag", "append") {
             return Err(Exception::unsupported("the append flag of CREATE; use APPEND"));
         }
@@ -86,7 +87,7 @@ impl Call {
     }
 
     pub(super) async fn append(&self, body: Incoming) -> Reply {
-        let (fs, caller, path) = self.parts();
+        let Call { fs, caller, path, .. } = *self;
         if !self.request.flag(DATA, false)? {
             fs.permitted_file(caller, path, WRITE).await?;
             return self.redirect().await;
@@ -98,7 +99,7 @@ impl Call {
     }
 
     pub(super) async fn truncate(&self) -> Reply {
-        let (fs, caller, path) = self.parts();
+        let Call { fs, caller, path, .. } = *self;
         let len = self.request.number("newlength")?.ok_or_else(|| missing("newlength"))?;
         fs.truncate(Writer { caller, holder: &new_holder() }, path, len, None).await?;
         boolean(true)
@@ -106,7 +107,7 @@ impl Call {
 
     /// As in HDFS, a broken upload leaves a closed file with the data that had arrived.
     async fn upload(&self, writer: Writer<'_>, leased: Leased, body: Incoming) -> Result<()> {
-        let (fs, inode) = (self.fs(), leased.attr.inode);
+        let (fs, inode) = (self.fs, leased.attr.inode);
         let renewing = async {
             loop {
                 tokio::time::sleep(RENEW_INTERVAL).await;
@@ -129,8 +130,8 @@ impl Call {
 
     /// The address comes from the request, so that it also works behind a port mapping.
     pub(super) fn base_url(&self) -> Result<String> {
-        let scheme = if self.shared.fs.config.web_tls.is_some() { "https" } else { "http" };
-        match (&self.fs().config.web_url, &self.host) {
+        let scheme = if self.fs.config.web_tls.is_some() { "https" } else { "http" };
+        match (&self.fs.config.web_url, self.host) {
             (Some(url), _) => Ok(url.clone()),
             (None, Some(host)) if host.parse::<Authority>().is_ok() => Ok(format!("{scheme}://{host}")),
             _ => Err(bad_host()),
