@@ -11,7 +11,7 @@ use std::time::Duration;
 use dfs_client::Dfs;
 use futures::future::{BoxFuture, OptionFuture, join_all};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{OnceCell, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, info};
@@ -21,7 +21,7 @@ use crate::config::{Config, Endpoint};
 use crate::contact::Contact;
 use crate::exception::Exception;
 use crate::fs::Fs;
-use crate::token::LazyKey;
+use crate::token::Key;
 use crate::{data, metrics, rpc, web};
 
 /// How long running operations may go on after the gateway is told to stop.
@@ -77,7 +77,7 @@ impl Port {
 /// What all connections share.
 pub(crate) struct Shared {
     pub fs: Fs,
-    pub key: LazyKey,
+    pub key: OnceCell<Key>,
     pub contact: Contact,
     pub rpc: rpc::State,
     pub data: data::State,
@@ -92,7 +92,7 @@ impl Shared {
         Shared {
             data: data::State::new(fs.config.streams_max as usize),
             fs,
-            key: LazyKey::default(),
+            key: OnceCell::new(),
             contact: Contact::default(),
             rpc: rpc::State::default(),
             stop,

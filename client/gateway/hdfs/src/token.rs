@@ -79,28 +79,23 @@ impl Key {
     }
 }
 
-/// Loads the key at its first use, so that a gateway starts without a leader.
-#[derive(Default)]
-pub struct LazyKey(tokio::sync::OnceCell<Key>);
-
-impl LazyKey {
-    async fn get(&self, dfs: &Dfs) -> Result<&Key> {
-        Ok(self.0.get_or_try_init(|| Box::pin(Key::load(dfs))).await?)
-    }
-}
-
 impl Shared {
+    /// Loads the key at its first use, so that a gateway starts without a leader.
+    async fn block_key(&self) -> Result<&Key> {
+        Ok(self.key.get_or_try_init(|| Box::pin(Key::load(&self.fs.dfs))).await?)
+    }
+
     pub async fn block_token(&self, claims: Claims) -> Result<Token> {
         Ok(match &self.fs.config.kerberos {
             Some(kerberos) => credentials::block_token(&kerberos.secret, claims, now_ms()),
-            None => self.key.get(&self.fs.dfs).await?.sign(&claims),
+            None => self.block_key().await?.sign(&claims),
         })
     }
 
     pub async fn verify_block_token(&self, token: &Token) -> Result<Option<Claims>> {
         Ok(match &self.fs.config.kerberos {
             Some(kerberos) => credentials::verify_block_token(&kerberos.secret, token, now_ms()),
-            None => self.key.get(&self.fs.dfs).await?.verify(token),
+            None => self.block_key().await?.verify(token),
         })
     }
 }

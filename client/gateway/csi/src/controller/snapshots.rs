@@ -56,13 +56,14 @@ impl Controller {
             |wanted: &str, found: Option<&str>| found.is_some_and(|found| wanted.is_empty() || wanted == found);
         // Each metadata group numbers its own snapshots.
         let position = |it: &Snapshot| self.group_parameter(it.directory).counter_base() + it.id.0;
-        let (mut all, mut page) = (self.snapshots().await?, Snapshots::default());
+        let mut all = self.dfs.list_snapshots(&Caller::ROOT, None).await.map_err(of_cluster)?;
         all.retain(|it| {
             position(it) >= first
                 && matches(&request.snapshot_id, snapshot_id(it))
                 && matches(&request.source_volume_id, volume_id(it))
         });
         all.sort_by_key(position);
+        let mut page = Snapshots::default();
         for snapshot in all {
             if limit > 0 && page.entries.len() == limit {
                 page.next_token = position(&snapshot).to_string();
@@ -142,13 +143,6 @@ impl Controller {
     pub(super) async fn size_in(&self, snapshot: &Snapshot) -> Result<Option<u64>> {
         let text = notes::read(&self.dfs, snapshot.root(), notes::SIZE).await?;
         Ok(text.and_then(|text| text.parse().ok()).filter(|bytes| *bytes > 0))
-    }
-
-    /// The snapshots of outer directories, including deleted ones, oldest first.
-    async fn snapshots(&self) -> Result<Vec<Snapshot>> {
-        let mut all = self.dfs.list_snapshots(&Caller::ROOT, None).await.map_err(of_cluster)?;
-        all.retain(|snapshot| volume_id(snapshot).is_some());
-        Ok(all)
     }
 
     async fn describe(&self, snapshot: &Snapshot) -> Result<SnapshotEntry> {
