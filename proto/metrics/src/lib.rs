@@ -16,5 +16,5 @@ pub use memory::memory_limit;
 pub use metrics::{Counter, Gauge, Histogram};
 pub use operation::{Family, Operation, set_slow_threshold};
 pub use registry::{Sample, counter, gauge, histogram, install, on_scrape};
-pub use server::{Listener, Server};
+pub use server::{Listener, Server, next_connection};
 pub use settings::{Listen, Settings, default_addr};

@@ -4,6 +4,7 @@
 //! bounded, and reads, handlers and writes have deadlines.
 
 use std::collections::VecDeque;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -114,7 +115,7 @@ impl Listener {
         };
         let stop = CancellationToken::new();
         let (stopped, Listener { socket, addr }) = (stop.clone(), self);
-        let run = move || -> std::io::Result<()> {
+        let run = move || -> io::Result<()> {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .max_blocking_threads(BLOCKING_THREADS_MAX)
@@ -152,32 +153,40 @@ impl Drop for Server {
     }
 }
 
+/// Repeats `accept` until it succeeds. After each failure, it calls `report` and pauses.
+pub async fn next_connection<T, F: Future<Output = io::Result<T>>>(
+    accept: impl Fn() -> F,
+    report: impl Fn(io::Error),
+) -> T {
+    loop {
+        match accept().await {
+            Ok(accepted) => return accepted,
+            Err(error) => report(error),
+        }
+        tokio::time::sleep(ACCEPT_PAUSE).await;
+    }
+}
+
 async fn accept(listener: TcpListener, routers: Arc<Routers>) {
     let mut open = VecDeque::<AbortHandle>::new();
     loop {
-        match listener.accept().await {
-            Ok((stream, peer)) => {
-                open.retain(|connection| !connection.is_finished());
-                if open.len() >= CONNECTIONS_MAX
-                    && let Some(oldest) = open.pop_front()
-                {
-                    oldest.abort();
-                }
-                let routers = routers.clone();
-                let served = tokio::spawn(async move {
-                    if let Err(error) = connection(stream, peer, &routers).await {
-                        debug!(%peer, %error, "HTTP connection failed");
-                    }
-                });
-                open.push_back(served.abort_handle());
-                // Lets the new connection start and the aborted one close before the next is accepted.
-                tokio::task::yield_now().await;
-            }
-            Err(error) => {
-                debug!(%error, "cannot accept an HTTP connection");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-            }
+        let report = |error: io::Error| debug!(%error, "cannot accept an HTTP connection");
+        let (stream, peer) = next_connection(|| listener.accept(), report).await;
+        open.retain(|connection| !connection.is_finished());
+        if open.len() >= CONNECTIONS_MAX
+            && let Some(oldest) = open.pop_front()
+        {
+            oldest.abort();
         }
+        let routers = routers.clone();
+        let served = tokio::spawn(async move {
+            if let Err(error) = connection(stream, peer, &routers).await {
+                debug!(%peer, %error, "HTTP connection failed");
+            }
+        });
+        open.push_back(served.abort_handle());
+        // Lets the new connection start and the aborted one close before the next is accepted.
+        tokio::task::yield_now().await;
     }
 }
 

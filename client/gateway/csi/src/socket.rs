@@ -1,20 +1,18 @@
 //! The Unix sockets on which the driver's processes listen.
 
 use std::fs::{self, Permissions};
+use std::io;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use dfs_metrics::next_connection;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// The kubelet opens a connection per call, and runs about 110 pods. Further callers wait in the backlog.
 const CONNECTIONS_MAX: usize = 256;
-
-/// The pause after an error such as `EMFILE`.
-const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 pub struct Listener {
     socket: UnixListener,
@@ -42,13 +40,9 @@ impl Listener {
     /// The caller keeps the permit for as long as it serves the connection.
     pub async fn accept(&self) -> (UnixStream, OwnedSemaphorePermit) {
         let slot = self.slots.clone().acquire_owned().await.expect("the semaphore is never closed");
-        loop {
-            match self.socket.accept().await {
-                Ok((stream, _)) => return (stream, slot),
-                Err(error) => tracing::warn!(%error, "cannot accept a connection"),
-            }
-            tokio::time::sleep(ACCEPT_RETRY).await;
-        }
+        let report = |error: io::Error| tracing::warn!(%error, "cannot accept a connection");
+        let (stream, _) = next_connection(|| self.socket.accept(), report).await;
+        (stream, slot)
     }
 }
 

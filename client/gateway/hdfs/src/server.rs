@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_client::Dfs;
+use dfs_metrics::next_connection;
 use futures::future::{BoxFuture, OptionFuture, join_all};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OnceCell, Semaphore};
@@ -26,8 +27,6 @@ use crate::{data, metrics, rpc, web};
 
 /// How long running operations may go on after the gateway is told to stop.
 const DRAIN_DEADLINE: Duration = Duration::from_secs(10);
-/// After `accept` fails, which it does again at once while the process has no file descriptor left.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// For a client to complete a request that it has begun.
 pub(crate) const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
 /// For a client to send or accept more file data. HDFS waits as long.
@@ -165,14 +164,8 @@ async fn accept(shared: Arc<Shared>, port: Port, listener: TcpListener) {
     let slots = Arc::new(Semaphore::new(port.connections_max(&shared.fs.config)));
     let (open, refused) = (metrics::connections(port.name()), metrics::refused(port.name()));
     while let Ok(slot) = slots.clone().acquire_owned().await {
-        let (stream, client, local) = match next_connection(&listener).await {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                debug!(%error, "cannot accept an HDFS connection");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-                continue;
-            }
-        };
+        let report = |error: io::Error| debug!(%error, "cannot accept an HDFS connection");
+        let (stream, client, local) = next_connection(|| accept_one(&listener), report).await;
         if !shared.fs.config.admits(client.ip()) {
             debug!(%client, "refused an HDFS connection from outside the allowed networks");
             refused.increment(1);
@@ -191,7 +184,7 @@ async fn accept(shared: Arc<Shared>, port: Port, listener: TcpListener) {
     }
 }
 
-async fn next_connection(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr, SocketAddr)> {
+async fn accept_one(listener: &TcpListener) -> io::Result<(TcpStream, SocketAddr, SocketAddr)> {
     let (stream, client) = listener.accept().await?;
     stream.set_nodelay(true)?;
     let local = stream.local_addr()?;

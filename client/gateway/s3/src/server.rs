@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_client::{Dfs, Name};
+use dfs_metrics::next_connection;
 use http::HeaderValue;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -45,8 +46,6 @@ const WRITE_DEADLINE_MS: u32 = 120_000;
 const LINGER: Duration = Duration::from_secs(2);
 /// For running requests when the gateway stops.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
-/// After `accept` fails, which it does again at once while the process has no file descriptor left.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 pub struct Config {
     pub listen: SocketAddr,
@@ -128,14 +127,8 @@ impl Connections {
                 self.crowded.notify_waiters();
                 continue;
             };
-            let (stream, peer) = match listener.accept().await {
-                Ok(accepted) => accepted,
-                Err(error) => {
-                    debug!(%error, "cannot accept an S3 connection");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
-                    continue;
-                }
-            };
+            let report = |error: io::Error| debug!(%error, "cannot accept an S3 connection");
+            let (stream, peer) = next_connection(|| listener.accept(), report).await;
             let (this, stop) = (self.clone(), stop.clone());
             self.tasks.spawn(async move {
                 metrics::CONNECTIONS.increment(1);
