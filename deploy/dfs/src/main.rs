@@ -2,6 +2,7 @@
 
 mod args;
 mod backup_file;
+mod deadline;
 mod disk_list;
 mod dispatch;
 mod durable;

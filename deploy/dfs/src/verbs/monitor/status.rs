@@ -1,10 +1,9 @@
 mod certificates;
 mod damage;
-mod duplicates;
 mod gateways;
 pub mod groups;
 mod health;
-pub mod losses;
+mod losses;
 mod moves;
 pub mod paths;
 pub mod rejected;
@@ -38,7 +37,10 @@ use dfs_cli::datanode_trash::DatanodeTrash;
 use dfs_cli::error::{Exit, Failure, Result};
 use dfs_cli::node_names::NodeNames;
 use dfs_cli::units;
+use dfs_client::api::leader;
+use dfs_client::api::losses::lost_changes;
 
+use crate::deadline::within;
 use crate::verbs::nodes::balance;
 use crate::verbs::nodes::namenode::group_object;
 
@@ -60,12 +62,11 @@ pub async fn run(context: &Context, args: Args) -> Result {
     loop {
         let done = match ask(&dfs).await {
             Ok(status) => {
-                let has_leader = status.leader == Some(status.from) && status.cluster.is_some();
                 let verdict = Verdict::ask(context, &config, &dfs, &status).await;
                 if !args.watch {
                     warn_of_ignored_replication(context, &config, &status);
                 }
-                if !args.watch && has_leader {
+                if !args.watch && has_leader(&status) {
                     let Verdict { details, names, .. } = &verdict;
                     let restricted = details
                         .paths
@@ -109,7 +110,7 @@ pub fn judge(status: &Status, group: Option<&GroupStatus>, disks: &[NamenodeDisk
 /// Warns if the cluster file names a default replication that is not the cluster's.
 pub fn warn_of_ignored_replication(context: &Context, config: &ClusterConfig, status: &Status) {
     let (written, actual) = (config.replication, status.default_replication);
-    if status.leader == Some(status.from) && status.cluster.is_some() && written != actual {
+    if has_leader(status) && written != actual {
         context.out.warning(format!(
             "`replication = {written}` in the cluster file has no effect, because the cluster has been formed; its \
              default is {actual}, and `dfs config set replication N` changes it"
@@ -117,15 +118,18 @@ pub fn warn_of_ignored_replication(context: &Context, config: &ClusterConfig, st
     }
 }
 
+/// Whether the status is from the leader of a cluster that has been formed.
+pub fn has_leader(status: &Status) -> bool {
+    status.leader == Some(status.from) && status.cluster.is_some()
+}
+
 /// Only the leader knows.
 pub async fn ask_safe_mode(dfs: &Dfs, status: &Status) -> Option<SafeMode> {
-    if status.leader != Some(status.from) || status.cluster.is_none() {
-        return None;
-    }
-    tokio::time::timeout(DEADLINE, dfs.safe_mode()).await.ok()?.ok()?
+    if has_leader(status) { within(DEADLINE, dfs.safe_mode()).await? } else { None }
 }
 
 /// The replies that complete a `Status`.
+#[derive(Default)]
 struct Details {
     stripes: Option<StripeStatus>,
     group: Option<GroupStatus>,
@@ -133,6 +137,7 @@ struct Details {
     trash: DatanodeTrash,
     safe_mode: Option<SafeMode>,
     certificates: Certificates,
+    /// Empty for a restricted key.
     losses: Vec<dfs_proto::msg::write_behind::LostChanges>,
     paths: Vec<dfs_proto::msg::reachability::PathProblem>,
     duplicates: Vec<dfs_proto::msg::duplicates::Duplicate>,
@@ -145,39 +150,36 @@ struct Details {
 
 impl Details {
     async fn ask(dfs: &Dfs, status: &Status) -> Details {
-        let group = tokio::time::timeout(DEADLINE, dfs.group_members());
         let (group, disks, trash, safe_mode, certificates, upgrade) = tokio::join!(
-            group,
+            within(DEADLINE, dfs.group_members()),
             dfs.namenode_disks(),
             DatanodeTrash::ask(dfs),
             ask_safe_mode(dfs, status),
             Certificates::ask(dfs),
             dfs.upgrade_status()
         );
-        let stripes = stripes::ask(dfs, status).await;
-        let has_leader = status.leader == Some(status.from) && status.cluster.is_some();
-        let classes = if has_leader { dfs_cli::placement::classes(dfs).await } else { Vec::new() };
-        let losses = if has_leader { losses::ask(dfs).await } else { Vec::new() };
-        let paths = if has_leader { paths::ask(dfs).await } else { Vec::new() };
-        let duplicates = if has_leader { duplicates::ask(dfs).await } else { Vec::new() };
-        let space = if has_leader { ask_disk_space(dfs).await } else { None };
-        let space = space.unwrap_or_else(|| capacity(status));
-        let group = group.ok().and_then(std::result::Result::ok);
         let upgrade = upgrade.ok().filter(|_| status.cluster.is_some());
-        Details {
-            stripes,
+        let mut details = Details {
             group,
             disks,
             trash,
             safe_mode,
             certificates,
             upgrade,
-            classes,
-            space,
-            losses,
-            paths,
-            duplicates,
+            space: capacity(status),
+            ..Details::default()
+        };
+        // Only the leader knows the rest.
+        if has_leader(status) {
+            details.stripes = within(DEADLINE, dfs.stripe_status()).await;
+            details.classes = dfs_cli::placement::classes(dfs).await;
+            details.losses = within(DEADLINE, lost_changes(dfs, false)).await.unwrap_or_default();
+            details.paths = paths::ask(dfs).await;
+            details.duplicates = within(DEADLINE, leader::ask_leader(dfs, calls::Duplicates)).await.unwrap_or_default();
+            // Unlike `capacity`, the leader counts a file system that several volumes share only once.
+            details.space = within(DEADLINE, leader::ask_leader(dfs, calls::DiskSpace)).await.unwrap_or(details.space);
         }
+        details
     }
 
     fn health(&self, status: &Status, names: &NodeNames) -> Health {
@@ -227,19 +229,12 @@ fn print(context: &Context, args: &Args, status: &Status, verdict: &Verdict) -> 
         last_rows.splice(..0, all_classes.iter().map(|class| ("class", dfs_cli::placement::class_summary(class))));
         last_rows
             .extend(others.iter().flatten().map(|report| ("group", format!("{}: {}", report.group, report.summary()))));
-        for line in report::lines(&context.out, &total, health, names, trash, details.space, last_rows) {
-            context.out.line(line)?;
-        }
+        report::print(&context.out, &total, verdict, last_rows)?;
     }
     if args.check && !args.watch && health.word() != Word::Ok {
         return Err(Failure::silent(Exit::Failed));
     }
     Ok(())
-}
-
-/// As `capacity`, but a file system that several volumes share counts once. `None` if the leader does not answer.
-async fn ask_disk_space(dfs: &Dfs) -> Option<(u64, u64)> {
-    tokio::time::timeout(DEADLINE, dfs_client::api::leader::ask_leader(dfs, calls::DiskSpace)).await.ok()?.ok()
 }
 
 /// The size and the free space of the live datanodes' working volumes, each counted in full.

@@ -26,6 +26,7 @@ use tokio::time::Instant;
 
 use self::report::{Names, Report, Sample, Sort, headers};
 use self::screen::{Screen, View};
+use crate::deadline::within;
 
 /// Show operations, bytes and latency by client, user, node and directory
 #[derive(clap::Args, Debug)]
@@ -78,8 +79,7 @@ impl Sampler {
             tokio::time::sleep_until(*last + interval).await;
         }
         // The list is missing without a leader.
-        let users = tokio::time::timeout(USERS_DEADLINE, rates::users(&self.groups[0].dfs)).await;
-        let users = users.ok().and_then(|users| users.ok()).unwrap_or_default();
+        let users = within(USERS_DEADLINE, rates::users(&self.groups[0].dfs)).await.unwrap_or_default();
         self.keys.extend(users.iter().filter_map(|user| Some((user.key, user.key_name.clone()?))));
         let users = users.iter().map(|user| report::user(user, &self.keys)).collect();
         let mut report = self.sample_groups().await?;

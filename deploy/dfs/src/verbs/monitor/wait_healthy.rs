@@ -8,7 +8,7 @@ use dfs_client::{Dfs, Options};
 use dfs_proto::msg::admin::Status;
 use serde_json::json;
 
-use crate::verbs::monitor::status::{Settling, Verdict, ask, ask_safe_mode, left_to_do, paths};
+use crate::verbs::monitor::status::{Settling, Verdict, ask, ask_safe_mode, has_leader, left_to_do, paths};
 
 /// Wait until every chunk is fully replicated, all nodes are in sync and no error is left
 #[derive(clap::Args, Debug)]
@@ -46,8 +46,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             Ok(reported) => {
                 let mut status = reported.clone();
                 let settled = settling.observe(&status, Instant::now());
-                let has_leader = status.leader == Some(status.from) && status.cluster.is_some();
-                let problems = if has_leader { paths::ask(&dfs).await } else { Vec::new() };
+                let problems = if has_leader(&status) { paths::ask(&dfs).await } else { Vec::new() };
                 // Their heartbeats are not what is missing.
                 status.datanodes.retain(|node| problems.iter().all(|it| it.node != node.node || it.is_in_service));
                 let broken = paths::between_nodes(&problems, &names);

@@ -24,6 +24,7 @@ use dfs_trees::mirror::{Kind, Record};
 use futures::{StreamExt, stream};
 use tokio::time::Instant;
 
+use crate::deadline::within;
 use crate::local::{mounts, ports};
 use crate::verbs::monitor::status::{paths, rejected};
 
@@ -169,7 +170,7 @@ pub async fn cluster(config: &ClusterConfig, cluster_file: &Path) -> Result<Clus
     let current: Vec<Target> = members.chain(datanodes).collect();
     if let Some((status, group)) = status.as_ref().zip(group.as_ref()) {
         // The cluster knows a datanode that was withdrawn before it joined only by its revoked key.
-        let revoked = tokio::time::timeout(REQUEST, dfs.revoked_keys()).await.ok().and_then(|keys| keys.ok());
+        let revoked = within(REQUEST, dfs.revoked_keys()).await;
         let was_removed = |node: &NodeId| {
             status.removed.iter().chain(&group.used).chain(revoked.iter().flatten()).any(|gone| gone == node)
         };
@@ -214,10 +215,7 @@ pub async fn cluster(config: &ClusterConfig, cluster_file: &Path) -> Result<Clus
         is_namenode: target.role == Role::Namenode,
         contact,
     };
-    let time = match status {
-        Some(_) => tokio::time::timeout(LISTING, ClusterTime::read(&dfs)).await.ok().and_then(|time| time.ok()),
-        None => None,
-    };
+    let time = if status.is_some() { within(LISTING, ClusterTime::read(&dfs)).await } else { None };
     Ok(Cluster {
         lead: time.and_then(ClusterTime::lead),
         nodes: contacts.into_values().map(node).collect(),
@@ -249,15 +247,11 @@ async fn with_other_addresses(dfs: &Dfs, contacts: &BTreeMap<NodeId, (Target, Co
 }
 
 async fn mirrored(dfs: &Dfs, time: ClusterTime) -> Option<Vec<(Snapshot, Duration)>> {
-    let list = async {
-        let snapshots = dfs.list_snapshots(&Caller::ROOT, None).await.ok()?;
-        let sent = snapshots.into_iter().filter_map(Record::parse).filter(|record| record.kind == Kind::Sent);
-        Some(sent.map(|record| (record.snapshot.clone(), time.since(record.snapshot.taken))).collect())
-    };
-    let listed = tokio::time::timeout(LISTING, list).await.ok().flatten();
+    let snapshots = within(LISTING, dfs.list_snapshots(&Caller::ROOT, None)).await;
     // Otherwise the session expires by itself.
-    let _ = tokio::time::timeout(REQUEST, dfs.clone().shutdown()).await;
-    listed
+    within(REQUEST, dfs.clone().shutdown()).await;
+    let sent = snapshots?.into_iter().filter_map(Record::parse).filter(|record| record.kind == Kind::Sent);
+    Some(sent.map(|record| (record.snapshot.clone(), time.since(record.snapshot.taken))).collect())
 }
 
 async fn examine_all(endpoint: &Endpoint, targets: Vec<Target>, disks: bool) -> BTreeMap<NodeId, (Target, Contact)> {

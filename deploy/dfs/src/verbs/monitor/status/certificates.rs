@@ -7,6 +7,7 @@ use dfs_proto::Role;
 use dfs_proto::msg::keys::{Expiring, KeyInfo};
 
 use super::health::{Reason, Word};
+use crate::deadline::within;
 
 #[derive(Default)]
 pub struct Certificates {
@@ -25,7 +26,7 @@ impl Certificates {
             return found;
         }
         // A restricted key may not list keys, and there may be no leader.
-        let keys = tokio::time::timeout(DEADLINE, dfs.keys()).await.ok().and_then(Result::ok);
+        let keys = within(DEADLINE, dfs.keys()).await;
         for report in reported {
             match keys.iter().flatten().find(|key| key.id == report.id && key.expires > Some(report.expires)) {
                 Some(key) => found.unsaved.push((report, key.name.clone())),
@@ -42,15 +43,11 @@ impl Certificates {
             0 => String::new(),
             more => format!("; the same goes for {}", text::plural(more, "other key")),
         };
-        Some(Reason {
-            word: Word::Warn,
-            text: format!(
-                "the holder of key {name} has not saved its renewed certificate, and the old one ends {}{others}",
-                units::local_time(first.expires)
-            ),
-            command: format!("make the directory of key {name} writable for its holder"),
-            if_lost: None,
-        })
+        let end = units::local_time(first.expires);
+        let text = format!(
+            "the holder of key {name} has not saved its renewed certificate, and the old one ends {end}{others}"
+        );
+        Some(Reason::new(Word::Warn, text, format!("make the directory of key {name} writable for its holder")))
     }
 }
 

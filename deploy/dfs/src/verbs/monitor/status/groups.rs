@@ -27,9 +27,7 @@ pub struct Report {
     health: Health,
     /// The commands in `health` that need the cluster file of group 0.
     whole_commands: Vec<String>,
-    space: (u64, u64),
-    stripes: Option<StripeStatus>,
-    classes: Vec<ClassStatus>,
+    details: Details,
     config: ClusterConfig,
     names: NodeNames,
     /// The command that shows the group alone.
@@ -47,7 +45,7 @@ impl Report {
     }
 
     async fn check_junctions(&mut self, dfs: &Dfs) {
-        let reason = |word, text| Reason { word, text, command: LIST_JUNCTIONS.to_owned(), if_lost: None };
+        let reason = |word, text: String| Reason::new(word, text, LIST_JUNCTIONS);
         let reasons = match tokio::time::timeout(DEADLINE, Box::pin(survey(dfs, self.group))).await {
             Ok(Ok(mut all)) => {
                 let broken = Some(all.iter().filter_map(Entry::fault).count()).filter(|count| *count > 0);
@@ -59,8 +57,7 @@ impl Report {
             _ => vec![reason(Word::Warn, "the state of its junctions is unknown".to_owned())],
         };
         self.whole_commands = reasons.iter().map(|reason: &Reason| reason.command.clone()).collect();
-        self.health.reasons.extend(reasons);
-        self.health.reasons.sort_by_key(|reason| std::cmp::Reverse(reason.word));
+        reasons.into_iter().for_each(|reason| self.health.add(reason));
     }
 
     pub async fn of_all(context: &Context, configs: Vec<ClusterConfig>) -> Vec<Report> {
@@ -76,18 +73,13 @@ impl Report {
             let rejected = Box::pin(rejected::ask(&dfs, &status, &context.global.cluster)).await;
             let details = Details::ask(&dfs, &status).await;
             let health = details.health(&status, &names.clone().with_rejected(rejected));
-            Result::Ok((Some(status), health, Some(details)))
+            Result::Ok((Some(status), health, details))
         };
         let (status, health, details) = asked.await.unwrap_or_else(|failure| {
-            let text = format!("its files are unavailable: {failure}");
-            (
-                None,
-                Health { reasons: vec![Reason { word: Word::Err, text, command: command.clone(), if_lost: None }] },
-                None,
-            )
+            let reason = Reason::new(Word::Err, format!("its files are unavailable: {failure}"), &command);
+            (None, Health { reasons: vec![reason] }, Details::default())
         });
-        let (space, stripes, classes) = details.map(|it| (it.space, it.stripes, it.classes)).unwrap_or_default();
-        Report { group, status, health, whole_commands: Vec::new(), space, stripes, classes, config, names, command }
+        Report { group, status, health, whole_commands: Vec::new(), details, config, names, command }
     }
 
     pub fn summary(&self) -> String {
@@ -102,13 +94,14 @@ impl Report {
     }
 
     pub fn object(&self) -> Value {
+        let Report { health, names, details, .. } = self;
         let namenodes =
             self.config.namenodes.iter().map(|node| json!({"node": node.id, "name": node.name, "addr": node.addr}));
         json!({
             "metadata_group": self.group.index(),
-            "health": self.health.word().text(),
+            "health": health.word().text(),
             "namenodes": namenodes.collect::<Vec<_>>(),
-            "status": self.status.as_ref().map(|status| super::object(status, &self.health, &self.names, self.space)),
+            "status": self.status.as_ref().map(|status| super::object(status, health, names, details.space)),
         })
     }
 }
@@ -123,8 +116,8 @@ pub(super) fn add_up(
     for report in reports.iter().flatten() {
         let Some(more) = &report.status else { continue };
         totals::add(&mut status, more);
-        totals::add_classes(&mut classes, report.classes.clone());
-        if let (Some(total), Some(more)) = (&mut stripes, &report.stripes) {
+        totals::add_classes(&mut classes, report.details.classes.clone());
+        if let (Some(total), Some(more)) = (&mut stripes, &report.details.stripes) {
             totals::add_stripes(total, more);
         }
     }
@@ -133,23 +126,19 @@ pub(super) fn add_up(
 
 /// Adds the problems of the other groups to those of group 0, whose status is `first`.
 pub fn add_problems(health: &mut Health, first: &Status, reports: &Result<Vec<Report>>) {
-    let mut add = |word, text, command: &str| {
-        health.reasons.push(Reason { word, text, command: command.to_owned(), if_lost: None })
-    };
     if let Err(failure) = reports {
-        add(Word::Err, format!("cannot list the metadata groups: {failure}"), "dfs group list");
+        health.err(format!("cannot list the metadata groups: {failure}"), "dfs group list");
     }
-    for Report { group, status, health, whole_commands, names, command, .. } in reports.iter().flatten() {
-        for reason in &health.reasons {
+    for Report { group, status, health: own, whole_commands, names, command, .. } in reports.iter().flatten() {
+        for reason in &own.reasons {
             let command = if whole_commands.contains(&reason.command) { &reason.command } else { command };
-            add(reason.word, format!("group {group}: {}", reason.text), command);
+            health.add(Reason::new(reason.word, format!("group {group}: {}", reason.text), command));
         }
         let Some(status) = status else { continue };
         for node in first.datanodes.iter().filter(|node| node.liveness == Liveness::Live) {
             if status.datanodes.iter().all(|known| known.node != node.node) {
-                add(Word::Warn, format!("group {group}: {} has not registered", names.of(node.node)), "dfs doctor");
+                health.warn(format!("group {group}: {} has not registered", names.of(node.node)), "dfs doctor");
             }
         }
     }
-    health.reasons.sort_by_key(|reason| std::cmp::Reverse(reason.word));
 }

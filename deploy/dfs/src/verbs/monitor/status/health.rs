@@ -9,6 +9,7 @@ use dfs_cli::units::{self, ago_s};
 use dfs_proto::limits::CHUNK_MAX;
 use dfs_proto::msg::admin::{AdminState, DatanodeStatus, Liveness, NamenodeDisk, NamenodeStatus, Status};
 use dfs_proto::msg::backup::SafeMode;
+use dfs_proto::msg::duplicates::Duplicate;
 use dfs_proto::msg::group::{GroupStatus, MemberRole};
 use dfs_proto::msg::keys::Expiring;
 use dfs_proto::msg::reachability::NO_HEARTBEAT;
@@ -67,20 +68,26 @@ pub struct Reason {
     pub if_lost: Option<String>,
 }
 
+impl Reason {
+    pub fn new(word: Word, text: impl Into<String>, command: impl Into<String>) -> Reason {
+        Reason { word, text: text.into(), command: command.into(), if_lost: None }
+    }
+}
+
 /// Worst reasons first.
+#[derive(Default)]
 pub struct Health {
     pub reasons: Vec<Reason>,
 }
 
 impl Health {
     pub fn of(status: &Status, names: &NodeNames) -> Health {
-        let mut health = Health { reasons: Vec::new() };
+        let mut health = Health::default();
         health.judge_namenodes(status, names);
         if status.leader == Some(status.from) {
             health.judge_datanodes(status, names);
             health.judge_chunks(status);
         }
-        health.reasons.sort_by_key(|reason| std::cmp::Reverse(reason.word));
         health
     }
 
@@ -99,7 +106,6 @@ impl Health {
         if group.change.is_none() && voters > 0 && voters.is_multiple_of(2) {
             self.warn(format!("{voters} namenodes tolerate no more failures than {}", voters - 1), "dfs namenode add");
         }
-        self.reasons.sort_by_key(|reason| std::cmp::Reverse(reason.word));
         self
     }
 
@@ -122,7 +128,6 @@ impl Health {
                 self.warn(format!("disk of {name} is nearly full: {left} left"), command);
             }
         }
-        self.reasons.sort_by_key(|reason| std::cmp::Reverse(reason.word));
         self
     }
 
@@ -153,13 +158,21 @@ impl Health {
             Some(waiting) => (format!("{text}; {waiting}"), "dfs safe-mode wait"),
             None => (text, "dfs safe-mode leave"),
         };
-        self.reasons.insert(0, Reason { word: Word::Err, text, command: command.to_owned(), if_lost: None });
+        self.reasons.insert(0, Reason::new(Word::Err, text, command));
         self
     }
 
     pub fn with_stripes(mut self, stripes: Option<&StripeStatus>) -> Health {
         if let Some(reason) = stripes.and_then(|stripes| stripes.blocked.clone()) {
             self.warn(format!("data stays replicated: {reason}"), "dfs datanode list");
+        }
+        self
+    }
+
+    /// Adds the warnings about processes that were refused because their node already runs.
+    pub fn with_duplicates(mut self, duplicates: &[Duplicate], names: &NodeNames) -> Health {
+        for duplicate in duplicates {
+            self.warn(duplicate.warning(&names.of(duplicate.node)), Duplicate::REMEDY);
         }
         self
     }
@@ -368,19 +381,25 @@ impl Health {
         }
     }
 
-    /// Adds a second remedy to the last reason.
+    /// Adds a reason after all that are at least as bad.
+    pub fn add(&mut self, reason: Reason) {
+        let place = self.reasons.partition_point(|other| other.word >= reason.word);
+        self.reasons.insert(place, reason);
+    }
+
+    /// Adds a second remedy to the last warning.
     fn if_lost(&mut self, command: String) {
         if let Some(reason) = self.reasons.last_mut() {
             reason.if_lost = Some(command);
         }
     }
 
-    fn warn(&mut self, text: impl Into<String>, command: impl Into<String>) {
-        self.reasons.push(Reason { word: Word::Warn, text: text.into(), command: command.into(), if_lost: None });
+    pub fn warn(&mut self, text: impl Into<String>, command: impl Into<String>) {
+        self.add(Reason::new(Word::Warn, text, command));
     }
 
-    fn err(&mut self, text: impl Into<String>, command: impl Into<String>) {
-        self.reasons.push(Reason { word: Word::Err, text: text.into(), command: command.into(), if_lost: None });
+    pub fn err(&mut self, text: impl Into<String>, command: impl Into<String>) {
+        self.add(Reason::new(Word::Err, text, command));
     }
 }
 

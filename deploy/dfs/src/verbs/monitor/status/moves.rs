@@ -38,5 +38,5 @@ fn warning(entry: &Entry, lacks_backup: bool) -> Option<Reason> {
         ),
         _ => return None,
     };
-    Some(Reason { word: Word::Warn, text, command, if_lost: None })
+    Some(Reason::new(Word::Warn, text, command))
 }

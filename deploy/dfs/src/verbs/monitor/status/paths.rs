@@ -7,10 +7,11 @@ use dfs_client::api::reachability;
 use dfs_proto::msg::reachability::PathProblem;
 
 use super::health::{Health, Reason, Word};
+use crate::deadline::within;
 
 /// Empty for a restricted key, and if the leader does not answer.
 pub async fn ask(dfs: &Dfs) -> Vec<PathProblem> {
-    tokio::time::timeout(DEADLINE, reachability::problems(dfs)).await.ok().and_then(Result::ok).unwrap_or_default()
+    within(DEADLINE, reachability::problems(dfs)).await.unwrap_or_default()
 }
 
 /// Describes the broken paths between nodes, without those of clients.
@@ -25,7 +26,7 @@ impl Health {
         let of_clients = problems.iter().filter_map(|it| it.of_clients(&it.from_clients, &names.of(it.node)));
         let of_clients = of_clients.map(|text| text + " in the last minute; run the check on their machines");
         let warnings = between_nodes(problems, names).into_iter().chain(of_clients);
-        let reason = |text| Reason { word: Word::Warn, text, command: PathProblem::REMEDY.to_owned(), if_lost: None };
+        let reason = |text| Reason::new(Word::Warn, text, PathProblem::REMEDY);
         // They are the cause of the other warnings.
         let first = self.reasons.partition_point(|reason| reason.word == Word::Err);
         self.reasons.splice(first..first, warnings.map(reason));

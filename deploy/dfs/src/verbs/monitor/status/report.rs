@@ -3,26 +3,19 @@
 use std::time::Duration;
 
 use dfs_cli::cluster_status::liveness_name;
-use dfs_cli::datanode_trash::DatanodeTrash;
+use dfs_cli::error::Result;
 use dfs_cli::node_names::NodeNames;
 use dfs_cli::output::{Output, Tone};
 use dfs_cli::text::{self, escape, plural};
 use dfs_cli::units::{self, ago_s, count, human};
 use dfs_proto::msg::admin::{Liveness, Status};
 
-use super::bad_replicas;
-use super::health::{Health, Reason, Word};
+use super::health::{Reason, Word};
+use super::{Verdict, bad_replicas};
 use crate::verbs::nodes::balance;
 
-pub fn lines(
-    out: &Output,
-    status: &Status,
-    health: &Health,
-    names: &NodeNames,
-    trash: &DatanodeTrash,
-    space: (u64, u64),
-    last_rows: Vec<(&'static str, String)>,
-) -> Vec<String> {
+pub fn print(out: &Output, status: &Status, verdict: &Verdict, last_rows: Vec<(&'static str, String)>) -> Result {
+    let Verdict { health, names, details, .. } = verdict;
     let cluster = status.cluster.map_or("not initialised".into(), |cluster| cluster.to_string()[..8].to_owned());
     let word = out.paint(tone(health.word()), health.word().text());
     let problems = match health.reasons.len() {
@@ -39,14 +32,13 @@ pub fn lines(
     let mut rows = vec![("namenodes", namenodes)];
     // Only the leader knows the rest.
     if status.leader == Some(status.from) {
-        rows.extend(leader_rows(status, names, space));
-        rows.extend(trash.sentence().map(|sentence| ("reclaimable", sentence)));
+        rows.extend(leader_rows(status, names, details.space));
+        rows.extend(details.trash.sentence().map(|sentence| ("reclaimable", sentence)));
     }
     rows.extend(last_rows);
-    let mut lines = vec![out.field("cluster", &format!("{cluster}  {word}{problems}"))];
-    lines.extend(rows.iter().map(|(title, text)| out.field(title, &escape(text))));
-    lines.extend(health.reasons.iter().map(|reason| problem(out, reason)));
-    lines
+    out.line(out.field("cluster", &format!("{cluster}  {word}{problems}")))?;
+    rows.iter().try_for_each(|(title, text)| out.line(out.field(title, &escape(text))))?;
+    health.reasons.iter().try_for_each(|reason| out.line(problem(out, reason)))
 }
 
 fn tone(word: Word) -> Tone {

@@ -1,20 +1,9 @@
 //! The erasure coding part of `dfs status`.
 
-use dfs_cli::cluster_status::DEADLINE;
 use dfs_cli::text::plural;
 use dfs_cli::units::{count, human};
-use dfs_client::Dfs;
-use dfs_proto::msg::admin::Status;
 use dfs_proto::msg::stripes::{StripeCounts, StripeStatus};
 use serde_json::{Value, json};
-
-/// Only the leader knows.
-pub async fn ask(dfs: &Dfs, status: &Status) -> Option<StripeStatus> {
-    if status.leader != Some(status.from) || status.cluster.is_none() {
-        return None;
-    }
-    tokio::time::timeout(DEADLINE, dfs.stripe_status()).await.ok()?.ok()
-}
 
 pub fn object(status: &StripeStatus) -> Value {
     let mut object = json!(status.counts);

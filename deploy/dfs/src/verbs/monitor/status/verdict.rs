@@ -8,7 +8,7 @@ use dfs_client::{ClusterConfig, Dfs};
 use dfs_proto::msg::admin::Status;
 
 use super::health::{Health, Word};
-use super::{Details, groups, rejected};
+use super::{Details, groups, has_leader, rejected};
 
 pub struct Verdict {
     /// With the cluster file of group 0, it covers all metadata groups.
@@ -21,9 +21,8 @@ pub struct Verdict {
 impl Verdict {
     /// Asks for everything that `status` lacks, and judges the whole.
     pub async fn ask(context: &Context, config: &ClusterConfig, dfs: &Dfs, status: &Status) -> Verdict {
-        let has_leader = status.leader == Some(status.from) && status.cluster.is_some();
         let others = async {
-            match has_leader && group_of(config).is_first() {
+            match has_leader(status) && group_of(config).is_first() {
                 true => groups::Report::of_others(context, dfs).await,
                 false => Ok(Vec::new()),
             }
