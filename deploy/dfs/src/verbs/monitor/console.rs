@@ -70,7 +70,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 }
                 return Ok(());
             }
-            Ok(ConsoleReply::Json(_)) => errors.push((node, unexpected())),
+            Ok(ConsoleReply::Json(_)) => errors.push((node, RpcError::Malformed("not a login link".to_owned()))),
             Err(error) => errors.push((node, error)),
         }
     }
@@ -86,10 +86,6 @@ async fn current_namenodes(config: &ClusterConfig) -> Result<Vec<NodeAddr>> {
     let as_configured =
         |member: NodeAddr| config.namenodes.iter().find(|node| node.id == member.id).cloned().unwrap_or(member);
     Ok(if members.is_empty() { config.namenodes.clone() } else { members.into_iter().map(as_configured).collect() })
-}
-
-fn unexpected() -> RpcError {
-    RpcError::Malformed("not a login link".to_owned())
 }
 
 async fn ask(endpoint: &Endpoint, node: &NodeAddr) -> std::result::Result<ConsoleReply, RpcError> {

@@ -35,7 +35,7 @@ pub async fn run(context: &Context, _: Args) -> Result {
             Err(failure) => {
                 let remedy = "correct the file or the permissions of its certificates, or pass `--cluster FILE`";
                 let cause = [failure.message()].into_iter().chain(failure.causes()).collect::<Vec<_>>().join(": ");
-                first.add(Level::Error, &file.display().to_string(), "cannot be used", &cause, remedy);
+                first.error(&file.display().to_string(), "cannot be used", &cause, remedy);
             }
         }
     }

@@ -10,7 +10,7 @@ use dfs_cli::output::{Tone, put_bytes};
 use dfs_cli::path::DfsPath;
 use dfs_cli::remote::Remote;
 use dfs_cli::text::{self, plural};
-use dfs_cli::verbs::read::info::{Stripes, Verified};
+use dfs_cli::verbs::read::info::{self, Stripes, Verified};
 use dfs_cli::{operands, units};
 use dfs_proto::msg::admin::{FsckReport, ProblemKind};
 use dfs_proto::msg::stripes::AcceptedLoss;
@@ -44,6 +44,16 @@ enum Verdict {
     /// All data is readable, but replicas are missing.
     Degraded,
     Corrupt,
+}
+
+impl Verdict {
+    fn label(self) -> (Tone, &'static str) {
+        match self {
+            Verdict::Healthy => (Tone::Good, "HEALTHY"),
+            Verdict::Degraded => (Tone::Warn, "DEGRADED"),
+            Verdict::Corrupt => (Tone::Bad, "CORRUPT"),
+        }
+    }
 }
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
@@ -115,18 +125,15 @@ async fn print_files(context: &Context, args: &Args, remote: &Remote, names: &No
         }
         let done = async {
             let info = remote.dfs.file_info(visit.attr.inode).await?;
-            let verified = match args.locations {
-                true => Some(Verified::ask(&remote.dfs, &status, &info).await),
-                false => None,
-            };
-            let stripes = match args.locations {
-                true => Stripes::ask(&remote.dfs, visit.attr.inode, &info).await?,
-                false => Stripes::default(),
-            };
+            let (mut verified, mut stripes) = (None, Stripes::default());
+            if args.locations {
+                verified = Some(Verified::ask(&remote.dfs, &status, &info).await);
+                stripes = Stripes::ask(&remote.dfs, visit.attr.inode, &info).await?;
+            }
             if context.out.json {
-                let mut object = verified
-                    .map_or_else(|| json!({}), |verified| dfs_cli::verbs::read::info::object(&info, &verified, names));
-                if args.locations {
+                let mut object = json!({});
+                if let Some(verified) = &verified {
+                    object = info::object(&info, verified, names);
                     stripes.add_to(&mut object, names);
                 }
                 put_bytes(&mut object, "path", &visit.path.to_bytes());
@@ -136,9 +143,7 @@ async fn print_files(context: &Context, args: &Args, remote: &Remote, names: &No
             let (size, chunks) = (visit.attr.size_bytes, plural(info.chunks.len(), "chunk"));
             context.out.say(format!("{} {size} bytes, {chunks}", visit.path))?;
             let shown = if args.locations { &info.chunks[..] } else { &[] };
-            shown.iter().try_for_each(|chunk| {
-                context.out.line(dfs_cli::verbs::read::info::chunk_line(context, chunk, &stripes, names))
-            })?;
+            shown.iter().try_for_each(|chunk| context.out.line(info::chunk_line(context, chunk, &stripes, names)))?;
             stripes.print(context, names)?;
             let oldest = verified.and_then(|verified| verified.line(names));
             oldest.map_or(Ok(()), |line| context.out.line(line))
@@ -150,22 +155,15 @@ async fn print_files(context: &Context, args: &Args, remote: &Remote, names: &No
 }
 
 fn print(context: &Context, path: &DfsPath, report: &FsckReport, names: &NodeNames) -> Result {
-    let verdict = verdict(report);
     if context.out.json {
-        context.out.object(object(path, report, verdict))?;
+        context.out.object(object(path, report))?;
     } else {
-        print_for_people(context, path, report, verdict, names)?;
+        print_for_people(context, path, report, names)?;
     }
-    if verdict == Verdict::Healthy { Ok(()) } else { Err(Failure::silent(Exit::Failed)) }
+    if verdict(report) == Verdict::Healthy { Ok(()) } else { Err(Failure::silent(Exit::Failed)) }
 }
 
-fn print_for_people(
-    context: &Context,
-    path: &DfsPath,
-    report: &FsckReport,
-    verdict: Verdict,
-    names: &NodeNames,
-) -> Result {
+fn print_for_people(context: &Context, path: &DfsPath, report: &FsckReport, names: &NodeNames) -> Result {
     let out = &context.out;
     for problem in &report.problems {
         let at = problem.path.as_ref().map(|path| format!("{path}: ")).unwrap_or_default();
@@ -186,11 +184,7 @@ fn print_for_people(
         chunks.total, chunks.healthy, chunks.under_replicated, chunks.missing, chunks.over_replicated, chunks.open
     );
     out.line(out.field("chunks", &states))?;
-    let (tone, word) = match verdict {
-        Verdict::Healthy => (Tone::Good, "HEALTHY"),
-        Verdict::Degraded => (Tone::Warn, "DEGRADED"),
-        Verdict::Corrupt => (Tone::Bad, "CORRUPT"),
-    };
+    let (tone, word) = verdict(report).label();
     out.line(text::wrap("", &format!("The file system under '{path}' is {}", out.paint(tone, word)), out.columns()))
 }
 
@@ -206,7 +200,7 @@ fn verdict(report: &FsckReport) -> Verdict {
     }
 }
 
-fn object(path: &DfsPath, report: &FsckReport, verdict: Verdict) -> Value {
+fn object(path: &DfsPath, report: &FsckReport) -> Value {
     let problems: Vec<_> = report
         .problems
         .iter()
@@ -217,11 +211,7 @@ fn object(path: &DfsPath, report: &FsckReport, verdict: Verdict) -> Value {
             })
         })
         .collect();
-    let verdict = match verdict {
-        Verdict::Healthy => "healthy",
-        Verdict::Degraded => "degraded",
-        Verdict::Corrupt => "corrupt",
-    };
+    let verdict = verdict(report).label().1.to_lowercase();
     let mut object = json!({
         "verdict": verdict, "counts": report.counts, "chunks": report.chunks,
         "problems": problems, "problems_total": report.problems_total,

@@ -66,8 +66,16 @@ impl Check {
         worst.unwrap_or(if self.is_skipped { Level::Skipped } else { Level::Ok })
     }
 
+    pub fn warn(&mut self, subject: &str, problem: impl Into<String>, cause: &str, remedy: &str) {
+        self.add(Level::Warning, subject, problem, cause, remedy);
+    }
+
+    pub fn error(&mut self, subject: &str, problem: impl Into<String>, cause: &str, remedy: &str) {
+        self.add(Level::Error, subject, problem, cause, remedy);
+    }
+
     /// Subjects with the same problem share one finding.
-    pub fn add(&mut self, level: Level, subject: &str, problem: impl Into<String>, cause: &str, remedy: &str) {
+    fn add(&mut self, level: Level, subject: &str, problem: impl Into<String>, cause: &str, remedy: &str) {
         let problem = problem.into();
         let is_same = |other: &&mut Finding| other.problem == problem && other.cause == cause && other.remedy == remedy;
         match self.findings.iter_mut().find(is_same) {
@@ -100,21 +108,16 @@ fn mirrors(cluster: Option<&Cluster>) -> Check {
     let Some(sent) = cluster.and_then(|cluster| cluster.mirrored.as_ref()) else {
         return Check::skipped("mirrors", "no leader has listed the snapshots");
     };
-    let summary = match sent.iter().map(|(_, age)| age.as_secs()).max() {
-        Some(age_s) => {
-            format!(
-                "sources keep {}, up to {} old",
-                text::plural(sent.len(), "snapshot"),
-                units::duration(Duration::from_secs(age_s))
-            )
+    let summary = match sent.iter().map(|(_, age)| age.as_secs()).max().map(Duration::from_secs) {
+        Some(age) => {
+            format!("sources keep {}, up to {} old", text::plural(sent.len(), "snapshot"), units::duration(age))
         }
         None => "no directory is the source of a mirror".into(),
     };
     let mut check = Check::new("mirrors", summary);
     for (snapshot, age) in sent.iter().filter(|(snapshot, age)| *age > MIRROR_AGE_MAX || snapshot.directory_removed) {
         let (path, name) = (text::quote(&snapshot.path), &snapshot.name);
-        check.add(
-            Level::Warning,
+        check.warn(
             &path,
             format!("the snapshot {name} is {} old, and holds the data that was deleted since", units::duration(*age)),
             "its mirror has stopped, or one of the two directories was removed or replaced",
@@ -136,13 +139,7 @@ fn local_ports(taken: &[u16]) -> Check {
     for port in taken {
         let remedy = "`ss -ulpn` names the process. `dfs up` moves to free ports by itself; for a node, change `listen` \
             or `raft_listen` in its configuration file";
-        check.add(
-            Level::Warning,
-            &format!("UDP {port}"),
-            "in use",
-            "another process listens on this default port",
-            remedy,
-        );
+        check.warn(&format!("UDP {port}"), "in use", "another process listens on this default port", remedy);
     }
     check
 }
@@ -165,8 +162,7 @@ fn ports(cluster: &Cluster) -> Check {
             check.add(level, name, "cannot rejoin the cluster", cause, &format!("run `{command}`{wait}"));
             continue;
         }
-        let mut error =
-            |problem: String, cause: &str, remedy: &str| check.add(Level::Error, name, problem, cause, remedy);
+        let mut error = |problem: String, cause: &str, remedy: &str| check.error(name, problem, cause, remedy);
         match &node.contact {
             Contact::PortClosed if is_all_stopped => error(
                 "nothing listens on the node's port".into(),
@@ -208,18 +204,18 @@ fn ports(cluster: &Cluster) -> Check {
         let cause =
             "both are running, so the Raft port is blocked or its address is wrong, unless one has just started";
         let remedy = format!("allow the Raft UDP port of {to}{port} from the other namenodes");
-        check.add(Level::Warning, from, format!("no Raft connection to {to}"), cause, &remedy);
+        check.warn(from, format!("no Raft connection to {to}"), cause, &remedy);
     }
     for (name, addr, from) in &cluster.data_gaps {
         let cause = "the datanode is running, so its port is blocked or its address is wrong";
         let remedy = format!("allow UDP port {} from all nodes, and check `advertise` in datanode.toml", addr.port());
-        check.add(Level::Error, name, format!("{} cannot reach UDP {addr}", from.join(", ")), cause, &remedy);
+        check.error(name, format!("{} cannot reach UDP {addr}", from.join(", ")), cause, &remedy);
     }
     for name in cluster.unheard.iter().filter(|name| responds(name)) {
         let cause = "the datanode is running, but cannot reach the leader's UDP port, unless it has just started or a \
                      restore left it out";
         let remedy = "allow the namenodes' UDP port from the datanodes, and check `namenodes` in datanode.toml";
-        check.add(Level::Error, name, "the leader receives no heartbeat", cause, remedy);
+        check.error(name, "the leader receives no heartbeat", cause, remedy);
     }
     let namenodes = || cluster.nodes.iter().filter(|node| node.is_namenode);
     if !cluster.has_leader && namenodes().any(is_up) {
@@ -229,7 +225,7 @@ fn ports(cluster: &Cluster) -> Check {
             namenodes().count()
         );
         let remedy = "fix the namenodes listed above; a new cluster needs `dfs cluster form`";
-        check.add(Level::Error, "namenodes", "no leader, so every file is unavailable", &cause, remedy);
+        check.error("namenodes", "no leader, so every file is unavailable", &cause, remedy);
     }
     check
 }
@@ -252,16 +248,10 @@ fn buffers(own: &Probe, nodes: &[Node]) -> Check {
     for (name, probe) in [(THIS_MACHINE, own)].into_iter().chain(probes) {
         match probe.buffers {
             Some(granted) if granted.receive_bytes >= receive_bytes && granted.send_bytes >= send_bytes => {}
-            Some(granted) => check.add(Level::Warning, name, format!("only {}", show(granted)), &cause, &remedy),
+            Some(granted) => check.warn(name, format!("only {}", show(granted)), &cause, &remedy),
             None => {
                 let cause = "the process is out of file descriptors, or may not use the network";
-                check.add(
-                    Level::Warning,
-                    name,
-                    "cannot open a UDP socket",
-                    cause,
-                    "check `ulimit -n` and the sandbox settings",
-                );
+                check.warn(name, "cannot open a UDP socket", cause, "check `ulimit -n` and the sandbox settings");
             }
         }
     }
@@ -278,16 +268,10 @@ fn mtu(nodes: &[Node]) -> Check {
     for (node, here, there) in ends {
         if here.min(there) < MTU_MIN {
             let cause = format!("QUIC needs {MTU_MIN}; a tunnel or a wrong setting has lowered it");
-            check.add(Level::Error, &node.name, format!("the route's MTU is {}", here.min(there)), &cause, remedy);
+            check.error(&node.name, format!("the route's MTU is {}", here.min(there)), &cause, remedy);
         } else if here != there {
             let cause = "the smaller end drops the larger packets, so connections fall back to small ones";
-            check.add(
-                Level::Warning,
-                &node.name,
-                format!("MTU {there} there, but {here} on this machine"),
-                cause,
-                remedy,
-            );
+            check.warn(&node.name, format!("MTU {there} there, but {here} on this machine"), cause, remedy);
         }
     }
     check
@@ -305,8 +289,7 @@ fn clocks(nodes: &[Node], lead: Option<Duration>) -> Check {
     let (_, median, median_error_ms) = clocks[clocks.len() / 2];
     let mut check = Check::new("clock skew", format!("the clocks are within {} ms", latest.abs_diff(earliest)));
     if let Some(lead) = lead {
-        check.add(
-            Level::Warning,
+        check.warn(
             "the cluster time",
             format!("{} ahead of the clocks", units::duration(lead)),
             "most clocks were set back, and timestamps never go back. New files and snapshots have times in the future",
@@ -355,14 +338,13 @@ fn disks(own: &Probe, cluster: Option<&Cluster>) -> Check {
         match &disk.error {
             Some(error) if name == THIS_MACHINE => {
                 let remedy = "run `dfs doctor` in the directory that is to hold the data";
-                check.add(Level::Warning, name, format!("cannot write to {path}"), error, remedy);
+                check.warn(name, format!("cannot write to {path}"), error, remedy);
             }
             Some(error) => {
                 let remedy = "check the disk's free space and permissions, and look for I/O errors in `dmesg`";
-                check.add(Level::Error, name, format!("cannot write to {path}"), error, remedy);
+                check.error(name, format!("cannot write to {path}"), error, remedy);
             }
-            None if took > limit => check.add(
-                Level::Warning,
+            None if took > limit => check.warn(
                 name,
                 format!("a sync in {path} takes {}", millis(took)),
                 &format!(
@@ -397,8 +379,7 @@ fn encryption(nodes: &[Node]) -> Check {
                 "the directory was created without [encryption], and no dm-crypt device was found below it",
                 "if its disk can leave your control, see docs/encryption.md",
             ),
-            Protection::Locked => check.add(
-                Level::Error,
+            Protection::Locked => check.error(
                 &subject,
                 "encrypted and locked",
                 "the node cannot get the directory's key",
@@ -419,10 +400,10 @@ fn versions(own: &str, nodes: &[Node]) -> Check {
     for node in nodes {
         match &node.contact {
             Contact::Incompatible => {
-                check.add(Level::Error, &node.name, "a version that this program cannot talk to", &cause, remedy);
+                check.error(&node.name, "a version that this program cannot talk to", &cause, remedy);
             }
             Contact::Measured(measured) if measured.probe.version != own => {
-                check.add(Level::Warning, &node.name, format!("version {}", measured.probe.version), &cause, remedy);
+                check.warn(&node.name, format!("version {}", measured.probe.version), &cause, remedy);
             }
             _ => {}
         }
@@ -437,7 +418,7 @@ fn fuse(machine: &Machine) -> Check {
         Fuse::Failed(error) => (format!("a trial mount failed: {error}"), remedy(Obstacle::of(error), machine)),
         Fuse::Untried | Fuse::Mounted(..) => return check,
     };
-    check.add(Level::Warning, THIS_MACHINE, CANNOT_MOUNT, &cause, &remedy);
+    check.warn(THIS_MACHINE, CANNOT_MOUNT, &cause, &remedy);
     check
 }
 
@@ -458,13 +439,7 @@ fn kernel(machine: &Machine) -> Check {
             check.add(Level::Ok, THIS_MACHINE, problem, &effects.join("\n"), remedy);
         }
         Err(obstacle) => {
-            check.add(
-                Level::Warning,
-                THIS_MACHINE,
-                CANNOT_MOUNT,
-                &obstacle.to_string(),
-                &remedy(Some(obstacle), machine),
-            );
+            check.warn(THIS_MACHINE, CANNOT_MOUNT, &obstacle.to_string(), &remedy(Some(obstacle), machine));
         }
     }
     check

@@ -157,10 +157,9 @@ pub async fn cluster(config: &ClusterConfig, cluster_file: &Path) -> Result<Clus
     let listed = config.datanodes.iter().filter(|node| node.addr != NOWHERE);
     let in_file = in_file.chain(listed.map(|node| datanode(node.id, node.addr))).collect();
     let ask_cluster = async {
-        let status = cluster_status::ask(&dfs).await.ok();
-        let group = if status.is_some() { dfs.group_members().await.ok() } else { None };
-        let views = if status.is_some() { dfs.each_namenode().await } else { Vec::new() };
-        (status.filter(|status| status.leader == Some(status.from)), group, views)
+        let Ok(status) = cluster_status::ask(&dfs).await else { return (None, None, Vec::new()) };
+        let (group, views) = (dfs.group_members().await.ok(), dfs.each_namenode().await);
+        ((status.leader == Some(status.from)).then_some(status), group, views)
     };
     let (mut contacts, (status, group, views)) = tokio::join!(examine_all(&endpoint, in_file, is_admin), ask_cluster);
 

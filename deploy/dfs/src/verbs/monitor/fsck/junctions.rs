@@ -17,9 +17,10 @@ pub async fn complete(context: &Context, dfs: &Dfs, top: InodeId, report: &mut F
         for path in report.problems.iter_mut().flat_map(|problem| &mut problem.path) {
             *path = String::from_utf8_lossy(&tree.path(path.as_bytes())).into_owned();
         }
-        for problem in survey(&tree.dfs, tree.group).await?.iter().filter_map(problem) {
-            report.problems.push(problem);
-            report.problems_total += 1;
+        for entry in survey(&tree.dfs, tree.group).await? {
+            if let Some(text) = entry.fault() {
+                add_problem(report, entry.id.target(), &entry.path, text);
+            }
         }
         Box::pin(check_moves(&tree.dfs, tree.group, report)).await?;
         check_snapshots(&tree.dfs, &[tree.group], report).await?;
@@ -48,9 +49,7 @@ async fn check_moves(dfs: &Dfs, group: GroupId, report: &mut FsckReport) -> Resu
              files, quotas and schedules and run `dfs junction move {} --group {group}`",
             quote(&path)
         );
-        let (inode, path) = (Some(id.target()), Some(String::from_utf8_lossy(&path).into_owned()));
-        report.problems.push(Problem { kind: ProblemKind::Inconsistent, text, inode, chunk: None, path });
-        report.problems_total += 1;
+        add_problem(report, id.target(), &path, text);
     }
     Ok(())
 }
@@ -74,19 +73,17 @@ async fn check_snapshots(dfs: &Dfs, of: &[GroupId], report: &mut FsckReport) -> 
                     "group {group} lacks its part of snapshot {name}; copy what you need from the rest, and run \
                      `dfs snapshot remove {name} --dir {directory}`"
                 );
-                let (inode, path) = (Some(junction.target), Some(String::from_utf8_lossy(&snapshot.path).into_owned()));
-                report.problems.push(Problem { kind: ProblemKind::Inconsistent, text, inode, chunk: None, path });
-                report.problems_total += 1;
+                add_problem(report, junction.target, &snapshot.path, text);
             }
         }
     }
     Ok(())
 }
 
-fn problem(entry: &Entry) -> Option<Problem> {
-    let (Entry { id, path, .. }, text) = (entry, entry.fault()?);
-    let path = Some(String::from_utf8_lossy(path).into_owned());
-    Some(Problem { kind: ProblemKind::Inconsistent, text, inode: Some(id.target()), chunk: None, path })
+fn add_problem(report: &mut FsckReport, inode: InodeId, path: &[u8], text: String) {
+    let (inode, path) = (Some(inode), Some(String::from_utf8_lossy(path).into_owned()));
+    report.problems.push(Problem { kind: ProblemKind::Inconsistent, text, inode, chunk: None, path });
+    report.problems_total += 1;
 }
 
 fn add(report: &mut FsckReport, more: FsckReport) {
