@@ -24,3 +24,4 @@ pub mod process;
 pub mod ready;
 pub mod scaffold;
 pub mod settings;
+mod tools;

@@ -1,21 +1,18 @@
 //! Gives each node its own file system in an image file, so that a power cut of one node can be tested.
 
 use std::fs;
-use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use dfs_cli::error::{Failure, Result, install_hint};
+use dfs_cli::error::{Failure, Result};
 use dfs_cli::layout::{Layout, Member};
 
 use super::mounts::{self, Unmount};
 use super::settings::Filesystem;
+use super::tools;
 
 /// Fails unless the user is root, who alone can mount images.
 pub fn check_allowed() -> Result {
-    if rustix::process::geteuid().is_root() {
-        return Ok(());
-    }
-    Err(Failure::usage("--fs needs root: it mounts an image for each node").hint("omit --fs, or use sudo"))
+    tools::require_root("--fs", "it mounts an image for each node")
 }
 
 /// Creates a node's image and its empty directory, and mounts the image there.
@@ -23,7 +20,7 @@ pub fn make(layout: &Layout, member: Member, fs: Filesystem) -> Result {
     let image = layout.image(member);
     let sized = fs::File::create_new(&image).and_then(|file| file.set_len(fs.size_bytes));
     sized.map_err(|error| Failure::local(&image, &error))?;
-    let mkfs = format!("mkfs.{}", fs.kind.name());
+    let mkfs = format!("mkfs.{}", fs.kind);
     run(Command::new(&mkfs).arg("-q").arg(&image), &mkfs)?;
     let folder = layout.folder(member);
     fs::create_dir(&folder).map_err(|error| Failure::local(&folder, &error))?;
@@ -52,21 +49,11 @@ fn is_mounted(layout: &Layout, member: Member) -> Result<bool> {
 }
 
 fn run(command: &mut Command, name: &str) -> Result {
-    // Not every user has the system's tools in `PATH`.
-    let path = format!("{}:/usr/sbin:/sbin", std::env::var("PATH").unwrap_or_default());
-    let output = command.env("PATH", &path).stdin(Stdio::null()).output();
-    let output = match output {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            let (apt, dnf) =
-                if name == "mkfs.xfs" { ("xfsprogs", "xfsprogs") } else { ("e2fsprogs mount", "e2fsprogs util-linux") };
-            return Err(Failure::usage(format!("{name} is not installed")).hint(install_hint(apt, dnf)));
-        }
-        output => output.map_err(|error| Failure::local(Path::new(name), &error))?,
-    };
+    let packages = if name == "mkfs.xfs" { ["xfsprogs"; 2] } else { ["e2fsprogs mount", "e2fsprogs util-linux"] };
+    let output = tools::output(command, packages)?;
     if output.status.success() {
         return Ok(());
     }
     let said = String::from_utf8_lossy(&output.stderr);
-    let failure = said.lines().fold(Failure::failed(format!("{name} failed")), |failure, line| failure.cause(line));
-    Err(failure)
+    Err(said.lines().fold(Failure::failed(format!("{name} failed")), Failure::cause))
 }

@@ -183,7 +183,7 @@ pub fn resolve(path: &Path) -> Result<PathBuf> {
     if let (Some(parent), Some(name)) = (path.parent(), path.file_name()) {
         let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
         let real = parent.canonicalize().map_err(|error| Failure::local(path, &error))?.join(name);
-        if matches!(mounted_at(&real), Ok(Some(kind)) if kind == FUSE_TYPE) {
+        if dfs_mount_at(&real).is_ok() {
             return Ok(real);
         }
     }

@@ -13,12 +13,13 @@
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use dfs_cli::error::{Failure, Result, install_hint};
+use dfs_cli::error::{Failure, Result};
 use dfs_cli::layout::{Kind, Member};
 
 use super::ports::{self, Ports};
+use super::tools;
 
 /// Where `ip netns` keeps its names.
 const NAMESPACES: &str = "/run/netns";
@@ -137,23 +138,12 @@ fn device(name: &str) -> PathBuf {
 }
 
 fn check_allowed() -> Result {
-    if rustix::process::geteuid().is_root() {
-        return Ok(());
-    }
-    Err(Failure::usage("--netns needs root: it creates network namespaces").hint("omit --netns, or use sudo"))
+    tools::require_root("--netns", "it creates network namespaces")
 }
 
 /// Runs `ip` from iproute2.
 fn ip(arguments: &str) -> Result {
-    let path = format!("{}:/usr/sbin:/sbin", std::env::var("PATH").unwrap_or_default());
-    let mut command = Command::new("ip");
-    let output = command.args(arguments.split(' ')).env("PATH", path).stdin(Stdio::null()).output();
-    let output = match output {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-            return Err(Failure::usage("ip is not installed").hint(install_hint("iproute2", "iproute")));
-        }
-        output => output.map_err(|error| Failure::local(Path::new("ip"), &error))?,
-    };
+    let output = tools::output(Command::new("ip").args(arguments.split(' ')), ["iproute2", "iproute"])?;
     if output.status.success() {
         return Ok(());
     }

@@ -80,18 +80,19 @@ fn pick_from(base: u16, namenodes: usize, datanodes: usize) -> Result<Ports> {
     })
 }
 
+/// The address, if a new node would get this UDP port and the HTTP port that goes with it.
 fn choose_one(port: usize) -> Result<SocketAddr> {
     let port = u16::try_from(port)
         .map_err(|_| Failure::usage("--base-port is too high: the cluster also needs the ports above it"))?;
     let addr = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    check_both_free(addr)?;
+    check_free(addr)?;
+    check_http_free(dfs_metrics::default_addr(addr))?;
     Ok(addr)
 }
 
 /// A free port for one more node, above those of its kind.
 pub fn pick_above(port: u16) -> Result<SocketAddr> {
-    let free = (port + 1..END).map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-    let found = free.into_iter().find(|addr| check_both_free(*addr).is_ok());
+    let found = (port + 1..END).find_map(|port| choose_one(port.into()).ok());
     found.ok_or_else(|| Failure::failed(format!("no UDP port from {port} to {END} is free")))
 }
 
@@ -124,28 +125,16 @@ fn base_of(config: &ClusterConfig) -> usize {
 
 /// Whether a node that is about to start will get its port.
 pub fn check_free(addr: SocketAddr) -> Result {
-    match UdpSocket::bind(addr) {
-        Ok(_) => Ok(()),
-        Err(error) => Err(taken(addr.port(), &error)),
-    }
-}
-
-/// Whether a new node would get this UDP port and the HTTP port that goes with it.
-fn check_both_free(addr: SocketAddr) -> Result {
-    check_free(addr)?;
-    check_http_free(dfs_metrics::default_addr(addr))
+    let port = addr.port();
+    UdpSocket::bind(addr).map(drop).map_err(|error| match error.kind() {
+        io::ErrorKind::AddrInUse => Failure::failed(format!("UDP port {port} is in use by another program")),
+        _ => Failure::io(format!("UDP port {port} cannot be used"), &error),
+    })
 }
 
 pub fn check_http_free(addr: SocketAddr) -> Result {
     let taken = |error| Failure::io(format!("cannot use TCP port {} for HTTP", addr.port()), &error);
     TcpListener::bind(addr).map(drop).map_err(taken)
-}
-
-fn taken(port: u16, error: &io::Error) -> Failure {
-    match error.kind() {
-        io::ErrorKind::AddrInUse => Failure::failed(format!("UDP port {port} is in use by another program")),
-        _ => Failure::io(format!("UDP port {port} cannot be used"), error),
-    }
 }
 
 #[cfg(test)]

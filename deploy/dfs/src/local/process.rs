@@ -9,7 +9,6 @@ use std::{fs, io};
 
 use dfs_cli::error::{Failure, Result};
 use dfs_cli::layout::{Kind, Layout, Member};
-use dfs_cli::operands::mounts::FUSE_TYPE;
 use dfs_cli::process_handle::Handle;
 use dfs_cli::text;
 use dfs_client::ClusterConfig;
@@ -104,10 +103,7 @@ pub fn start(layout: &Layout, member: Member) -> Result {
     }
     let said = String::from_utf8_lossy(&output.stderr);
     let failure = Failure::failed(format!("{} could not be started", member.name()));
-    Err(said
-        .lines()
-        .fold(failure, |failure, line| failure.cause(line))
-        .hint(format!("to try again, run `{}`", text::quote_path(&script))))
+    Err(said.lines().fold(failure, Failure::cause).hint(format!("to try again, run `{}`", text::quote_path(&script))))
 }
 
 /// Waits for the processes of unmounted mounts to end, so that they can be started again. Such a process still flushes
@@ -117,10 +113,7 @@ pub async fn wait_for_ending_mounts(layout: &Layout, config: &ClusterConfig) -> 
     for (member, mount) in members.into_iter().zip(&config.mounts) {
         let deadline = Instant::now() + UNMOUNTED_DEADLINE;
         while let Some(process) = Process::find(layout, member) {
-            if matches!(mounts::mounted_at(&mount.dir), Ok(Some(kind)) if kind == FUSE_TYPE) {
-                break;
-            }
-            if process.ended(UNMOUNTED_POLL).await {
+            if mounts::dfs_mount_at(&mount.dir).is_ok() || process.ended(UNMOUNTED_POLL).await {
                 break;
             }
             if Instant::now() >= deadline {

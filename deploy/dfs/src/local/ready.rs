@@ -214,9 +214,7 @@ impl Waiter<'_> {
 
     /// Fails at once if a process has ended, because it will never become ready.
     fn check_running(&self, kind: Kind) -> Result {
-        let mut members = scaffold::nodes(self.config);
-        members.extend(Member::all(Kind::Mount, self.config.mounts.len()));
-        for member in members.into_iter().filter(|member| member.kind == kind) {
+        for member in scaffold::members(self.config, kind) {
             if !self.removed.contains(&member.id()) && Process::find(self.layout, member).is_none() {
                 let failure = Failure::failed(format!("{} has exited", member.name()));
                 return Err(with_log(failure, self.layout, member));

@@ -162,23 +162,9 @@ impl Settings {
 /// `xfs:400M`: the file system that each node's folder gets.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Filesystem {
-    pub kind: FilesystemKind,
+    /// `xfs` or `ext4`, as in the name of its `mkfs` program.
+    pub kind: &'static str,
     pub size_bytes: u64,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum FilesystemKind {
-    Xfs,
-    Ext4,
-}
-
-impl FilesystemKind {
-    pub fn name(self) -> &'static str {
-        match self {
-            FilesystemKind::Xfs => "xfs",
-            FilesystemKind::Ext4 => "ext4",
-        }
-    }
 }
 
 impl FromStr for Filesystem {
@@ -187,13 +173,13 @@ impl FromStr for Filesystem {
     fn from_str(text: &str) -> std::result::Result<Filesystem, String> {
         let (kind, size) = text.split_once(':').ok_or("write KIND:SIZE, such as xfs:400M or ext4:400M")?;
         let (kind, min) = match kind.to_ascii_lowercase().as_str() {
-            "xfs" => (FilesystemKind::Xfs, XFS_MIN_BYTES),
-            "ext4" => (FilesystemKind::Ext4, EXT4_MIN_BYTES),
+            "xfs" => ("xfs", XFS_MIN_BYTES),
+            "ext4" => ("ext4", EXT4_MIN_BYTES),
             _ => return Err(format!("unknown file system `{kind}`; use xfs or ext4")),
         };
         let size_bytes = parse_size(size)?;
         if size_bytes < min {
-            return Err(format!("{} needs at least {} MiB", kind.name(), min.max(NEW_IMAGE_MIN_BYTES) >> 20));
+            return Err(format!("{kind} needs at least {} MiB", min.max(NEW_IMAGE_MIN_BYTES) >> 20));
         }
         Ok(Filesystem { kind, size_bytes })
     }
@@ -201,11 +187,10 @@ impl FromStr for Filesystem {
 
 impl fmt::Display for Filesystem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (size, unit) = match self.size_bytes {
-            bytes if bytes % (1 << 20) == 0 => (bytes >> 20, "M"),
-            bytes => (bytes, ""),
-        };
-        write!(f, "{}:{size}{unit}", self.kind.name())
+        match self.size_bytes {
+            bytes if bytes % (1 << 20) == 0 => write!(f, "{}:{}M", self.kind, bytes >> 20),
+            bytes => write!(f, "{}:{bytes}", self.kind),
+        }
     }
 }
 
@@ -230,7 +215,7 @@ mod tests {
     #[test]
     fn file_systems_are_kind_and_size() {
         let fs: Filesystem = "xfs:400M".parse().unwrap();
-        assert_eq!(fs, Filesystem { kind: FilesystemKind::Xfs, size_bytes: 400 << 20 });
+        assert_eq!(fs, Filesystem { kind: "xfs", size_bytes: 400 << 20 });
         assert_eq!(fs.to_string(), "xfs:400M");
         assert_eq!("ext4:1G".parse::<Filesystem>().unwrap().to_string(), "ext4:1024M");
         for bad in ["xfs", "xfs:100M", "btrfs:1G", "xfs:lots"] {
