@@ -37,7 +37,6 @@ use dfs_proto::msg::keys::{RESTRICTED_IDS, Scope};
 use dfs_rpc::pki::{Authority, DEFAULT_LIFETIME, Issued};
 
 use crate::durable;
-use crate::local::groups::NewGroup;
 use crate::local::namenodes;
 use crate::local::ports::{self, Ports};
 use crate::local::scaffold::{self, Founded, make_private_dir};
@@ -153,7 +152,7 @@ pub fn add_namenode(
     let table = encryption::find(layout, Kind::Namenode)?;
     make_private_dir(&folder.dir)?;
     make_private_dir(&folder.folder(member))?;
-    namenodes::configure(&folder, &Authority::load(&layout.pki())?, config, group, &own, member, setup.public_http)?;
+    namenodes::configure(&folder, &Authority::load(&layout.pki())?, config, group, &own, setup.public_http)?;
     encryption::append(&folder.config(member), table.as_deref())?;
     write_unit(&folder, member, setup)?;
     Ok(own)
@@ -172,21 +171,22 @@ pub fn add_group(
     group: GroupId,
     machines: &[Machine],
     setup: &Setup,
-) -> Result<NewGroup> {
+) -> Result<ClusterConfig> {
     let renamed = |machine: &Machine| Machine { name: format!("{}-g{group}", machine.name), ..machine.clone() };
     let machines: Vec<_> = machines.iter().map(renamed).collect();
     check_new(layout, &machines)?;
-    let new = NewGroup::new(first, group, machines.iter().map(|machine| namenode_addrs(machine, group)).collect());
-    let (authority, table) = (Authority::load(&layout.pki())?, encryption::find(layout, Kind::Namenode)?);
-    for (machine, own) in machines.iter().zip(&new.peers) {
-        let (folder, member) = (Layout { dir: layout.dir.join(&machine.name) }, Member::namenode(own.node));
+    let peers = scaffold::first_peers(group, machines.iter().map(|machine| namenode_addrs(machine, group)));
+    let new = Founded { public_http: setup.public_http, ..Founded::group(layout, first, peers)? };
+    let table = encryption::find(layout, Kind::Namenode)?;
+    for (machine, member) in machines.iter().zip(scaffold::namenodes(&new.config)) {
+        let folder = Layout { dir: layout.dir.join(&machine.name) };
         make_private_dir(&folder.dir)?;
-        new.write_node(&folder, &authority, own, setup.public_http)?;
+        scaffold::make_node(&folder, None, &new, member, "")?;
         encryption::append(&folder.config(member), table.as_deref())?;
         write_unit(&folder, member, setup)?;
     }
     new.config.save(&layout.group_toml(group))?;
-    Ok(new)
+    Ok(new.config)
 }
 
 /// Whether some machine has a folder for this later namenode.

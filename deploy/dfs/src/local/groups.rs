@@ -7,13 +7,12 @@ use std::net::SocketAddr;
 use dfs_cli::context::load_config;
 use dfs_cli::error::{Failure, Result};
 use dfs_cli::layout::{Layout, Member};
-use dfs_client::{ClusterConfig, NodeAddr};
-use dfs_proto::msg::group::NamenodeAddr;
+use dfs_client::ClusterConfig;
 use dfs_proto::msg::groups::GroupId;
-use dfs_rpc::pki::Authority;
 
+use super::scaffold::{self, Founded};
 use super::settings::Filesystem;
-use super::{images, namenodes, ports, scaffold};
+use super::{images, namenodes, ports};
 
 /// The groups that have a cluster file in the directory.
 pub fn configs(layout: &Layout) -> Result<Vec<ClusterConfig>> {
@@ -26,42 +25,6 @@ pub fn addresses(layout: &Layout) -> Result<BTreeSet<SocketAddr>> {
     Ok(configs(layout)?.iter().flat_map(|config| &config.namenodes).map(|node| node.addr).collect())
 }
 
-/// A group whose files are being written.
-pub struct NewGroup {
-    pub config: ClusterConfig,
-    pub peers: Vec<NamenodeAddr>,
-}
-
-impl NewGroup {
-    /// `addrs` has the client address and the Raft address of each namenode.
-    pub fn new(first: &ClusterConfig, group: GroupId, addrs: Vec<(SocketAddr, SocketAddr)>) -> NewGroup {
-        let peer = |(number, (addr, raft_addr))| {
-            let node = group.namenode(number);
-            NamenodeAddr { node, name: Member::namenode(node).name(), addr, raft_addr }
-        };
-        let peers: Vec<_> = (1..).zip(addrs).map(peer).collect();
-        let namenodes =
-            peers.iter().map(|peer| NodeAddr { id: peer.node, name: peer.name.clone(), addr: peer.addr }).collect();
-        NewGroup { config: ClusterConfig { namenodes, mounts: Vec::new(), ..first.clone() }, peers }
-    }
-
-    /// Writes the certificate and the configuration of one namenode. Fails if its directory exists.
-    pub fn write_node(&self, place: &Layout, authority: &Authority, own: &NamenodeAddr, public_http: bool) -> Result {
-        let member = Member::namenode(own.node);
-        scaffold::make_private_dir(&place.folder(member))
-            .map_err(|failure| failure.hint("if an interrupted command has left this directory, remove it"))?;
-        self.configure(place, authority, own, public_http)
-    }
-
-    fn configure(&self, place: &Layout, authority: &Authority, own: &NamenodeAddr, public_http: bool) -> Result {
-        let member = Member::namenode(own.node);
-        scaffold::give_certificate(place, authority, member)?;
-        let (path, text) =
-            (place.config(member), scaffold::namenode_toml(&self.config, own, &self.peers, member, public_http));
-        fs::write(&path, text).map_err(|error| Failure::local(&path, &error))
-    }
-}
-
 /// Creates a group in a local cluster, with as many namenodes as group 0. Its cluster file comes last.
 pub fn create(layout: &Layout, first: &ClusterConfig, group: GroupId, image: Option<Filesystem>) -> Result {
     let (mut taken, mut addrs) = (addresses(layout)?, Vec::new());
@@ -70,17 +33,9 @@ pub fn create(layout: &Layout, first: &ClusterConfig, group: GroupId, image: Opt
         taken.insert(pair.0);
         addrs.push(pair);
     }
-    let (new, authority) = (NewGroup::new(first, group, addrs), Authority::load(&layout.pki())?);
-    for own in &new.peers {
-        let member = Member::namenode(own.node);
-        match image {
-            Some(image) => {
-                images::make(layout, member, image)?;
-                new.configure(layout, &authority, own, false)?;
-                scaffold::sync(&layout.folder(member))?;
-            }
-            None => new.write_node(layout, &authority, own, false)?,
-        }
+    let new = Founded::group(layout, first, scaffold::first_peers(group, addrs))?;
+    for member in scaffold::namenodes(&new.config) {
+        scaffold::make_node(layout, image, &new, member, "")?;
     }
     Ok(new.config.save(&layout.group_toml(group))?)
 }

@@ -68,7 +68,7 @@ fn make(layout: &Layout, config: &ClusterConfig, group: &GroupStatus, settings: 
         None => {}
     }
     let own = NamenodeAddr { node: member.id(), name: member.name(), addr, raft_addr };
-    configure(layout, &Authority::load(&layout.pki())?, config, group, &own, member, false)
+    configure(layout, &Authority::load(&layout.pki())?, config, group, &own, false)
 }
 
 /// Writes the files that a new namenode needs into its existing directory.
@@ -78,13 +78,13 @@ pub fn configure(
     config: &ClusterConfig,
     group: &GroupStatus,
     own: &NamenodeAddr,
-    member: Member,
     public_http: bool,
 ) -> Result {
+    let member = Member::namenode(own.node);
     scaffold::give_certificate(layout, authority, member)?;
     let mut peers = known(group);
     peers.push(own.clone());
-    let text = scaffold::namenode_toml(config, own, &peers, member, public_http);
+    let text = scaffold::namenode_toml(config, own, &peers, public_http);
     let path = layout.config(member);
     // Write this file atomically, because its presence shows that the others exist.
     small_file::replace(&path, text, 0o666).map_err(|error| Failure::local(&path, &error))

@@ -8,9 +8,11 @@ use std::time::Duration;
 
 use dfs_cli::error::{Failure, Result};
 use dfs_cli::layout::{ADMIN_ID, Kind, Layout, Member, PKI};
+use dfs_client::api::groups::group_of;
 use dfs_client::{ClusterConfig, MountDir, NodeAddr, TlsFiles};
 use dfs_metrics::Listen;
 use dfs_proto::msg::group::NamenodeAddr;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::{ClusterId, NodeId, Role};
 use dfs_rpc::pki::Authority;
 use dfs_rpc::small_file;
@@ -55,6 +57,27 @@ pub struct Founded {
     pub public_http: bool,
 }
 
+impl Founded {
+    /// A further metadata group of the cluster whose group 0 is `first`.
+    pub fn group(layout: &Layout, first: &ClusterConfig, peers: Vec<NamenodeAddr>) -> Result<Founded> {
+        let config = ClusterConfig { namenodes: client_addrs(&peers), mounts: Vec::new(), ..first.clone() };
+        Ok(Founded { authority: Authority::load(&layout.pki())?, config, peers, public_http: false })
+    }
+}
+
+/// Gives IDs and names to the first namenodes of a group. `addrs` has the client address and the Raft address of each.
+pub fn first_peers(group: GroupId, addrs: impl IntoIterator<Item = (SocketAddr, SocketAddr)>) -> Vec<NamenodeAddr> {
+    let peer = |(number, (addr, raft_addr))| {
+        let node = group.namenode(number);
+        NamenodeAddr { node, name: Member::namenode(node).name(), addr, raft_addr }
+    };
+    (1..).zip(addrs).map(peer).collect()
+}
+
+fn client_addrs(peers: &[NamenodeAddr]) -> Vec<NodeAddr> {
+    peers.iter().map(|peer| NodeAddr { id: peer.node, name: peer.name.clone(), addr: peer.addr }).collect()
+}
+
 /// Creates a cluster's authority and its administrator's certificate in `dir`, and gives each node an ID and a name.
 /// Certificates last for `lifetime`. Those of `dfs up` never expire, because the authority's key is stored beside them
 /// anyway.
@@ -65,35 +88,24 @@ pub fn found(dir: &Path, replication: u8, ports: &Ports, lifetime: Option<Durati
     authority.save(&pki)?;
     authority.issue(Role::Admin, ADMIN_ID)?.save(&pki, "admin")?;
 
-    let addrs = |kind, addrs: &[SocketAddr]| -> Vec<NodeAddr> {
-        let members = Member::all(kind, addrs.len());
-        members
-            .iter()
-            .zip(addrs)
-            .map(|(member, addr)| NodeAddr { id: member.id(), name: member.name(), addr: *addr })
-            .collect()
-    };
+    let peers = first_peers(GroupId::FIRST, ports.meta.iter().copied().zip(ports.raft.iter().copied()));
+    let datanodes = Member::all(Kind::Datanode, ports.data.len()).into_iter().zip(&ports.data);
     let config = ClusterConfig {
         cluster: authority.cluster(),
         replication,
         tls: TlsFiles { ca: pki.join("ca.pem"), cert: pki.join("admin.pem"), key: pki.join("admin.key") },
-        namenodes: addrs(Kind::Namenode, &ports.meta),
-        datanodes: addrs(Kind::Datanode, &ports.data),
+        namenodes: client_addrs(&peers),
+        datanodes: datanodes
+            .map(|(member, addr)| NodeAddr { id: member.id(), name: member.name(), addr: *addr })
+            .collect(),
         mounts: Vec::new(),
     };
-    let peer = |(node, raft): (&NodeAddr, &SocketAddr)| NamenodeAddr {
-        node: node.id,
-        name: node.name.clone(),
-        addr: node.addr,
-        raft_addr: *raft,
-    };
-    let peers = config.namenodes.iter().zip(&ports.raft).map(peer).collect();
     Ok(Founded { authority, config, peers, public_http: false })
 }
 
 /// Syncs a node's files. A node with its own file system exists for power cut tests, and its certificate and
 /// configuration must survive even an immediate cut.
-pub(super) fn sync(folder: &Path) -> Result {
+fn sync(folder: &Path) -> Result {
     let synced = fs::File::open(folder).and_then(|folder| Ok(rustix::fs::syncfs(folder)?));
     synced.map_err(|error| Failure::local(folder, &error))
 }
@@ -104,12 +116,15 @@ pub fn make_node(layout: &Layout, fs: Option<Filesystem>, founded: &Founded, mem
     let Founded { authority, config, peers, public_http, .. } = founded;
     match fs {
         Some(fs) => images::make(layout, member, fs)?,
-        None => make_private_dir(&layout.folder(member))?,
+        None if group_of(config).is_first() => make_private_dir(&layout.folder(member))?,
+        // For a further group, no caller has checked that the directory is absent.
+        None => make_private_dir(&layout.folder(member))
+            .map_err(|failure| failure.hint("if an interrupted command has left this directory, remove it"))?,
     }
     give_certificate(layout, authority, member)?;
-    let text = match member.kind {
-        Kind::Namenode => namenode_toml(config, &peers[member.index - 1], peers, member, *public_http),
-        _ => datanode_toml(founded, member, rack),
+    let text = match peers.iter().find(|peer| peer.node == member.id()) {
+        Some(own) => namenode_toml(config, own, peers, *public_http),
+        None => datanode_toml(founded, member, rack),
     };
     let path = layout.config(member);
     fs::write(&path, text).map_err(|error| Failure::local(&path, &error))?;
@@ -321,14 +336,8 @@ done
     )
 }
 
-pub fn namenode_toml(
-    config: &ClusterConfig,
-    own: &NamenodeAddr,
-    peers: &[NamenodeAddr],
-    member: Member,
-    public_http: bool,
-) -> String {
-    let mut file = node_file(config, member, own.addr, public_http);
+pub fn namenode_toml(config: &ClusterConfig, own: &NamenodeAddr, peers: &[NamenodeAddr], public_http: bool) -> String {
+    let mut file = node_file(config, Member::namenode(own.node), own.addr, public_http);
     file["raft_listen"] = value(own.raft_addr.to_string());
     file["peers"] = peer_tables(peers).into();
     file.to_string()

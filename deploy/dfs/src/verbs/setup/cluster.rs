@@ -251,8 +251,8 @@ async fn add_group(
         return Err(Failure::usage(format!("group {group} is prepared, but has not joined the cluster"))
             .hint(format!("start its namenodes, then run `dfs group add {group}`")));
     }
-    let new = machines::add_group(layout, first, group, machines, setup)?;
-    let made = Made { context, layout, config: &new.config, machines, setup, later: None };
+    let config = machines::add_group(layout, first, group, machines, setup)?;
+    let made = Made { context, layout, config: &config, machines, setup, later: None };
     if context.out.json {
         return made.object();
     }
