@@ -19,6 +19,7 @@ use serde_json::json;
 use crate::local::settings::Settings;
 use crate::local::{self, ready};
 use crate::verbs::monitor::status::groups::Report;
+use crate::verbs::setup::up::Launcher;
 
 /// Add, list or remove metadata groups, which share the datanodes and keys
 #[derive(clap::Args, Debug)]
@@ -213,17 +214,11 @@ async fn add(context: &Context, layout: &Layout, dfs: &Dfs, group: GroupId) -> R
     if group_of(&config) != group {
         return Err(Failure::usage(format!("{} lists the namenodes of group {}", file.display(), group_of(&config))));
     }
-    let start = |settings| {
-        crate::verbs::setup::up::start_members(
-            layout,
-            &settings,
-            &config,
-            Kind::Namenode,
-            context.global.log.as_deref(),
-            &[],
-        )
+    let log = context.global.log.as_deref();
+    let started = match &settings {
+        Some(settings) => Launcher { layout, settings, log }.start_all(&config, Kind::Namenode, &[])?,
+        None => 0,
     };
-    let started = settings.map_or(Ok(0), start)?;
     join(dfs, &config, is_listed).await.map_err(|failure| failure.at(format!("group {group}")))?;
     Ok(started)
 }

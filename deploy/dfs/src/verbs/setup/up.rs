@@ -94,10 +94,11 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     add_mounts(&args, &layout, &mut config)?;
     let log = context.global.log.as_deref();
 
+    let launcher = Launcher { layout: &layout, settings: &settings, log };
     let start = Instant::now();
-    let mut started = start_members(&layout, &settings, &config, Kind::Namenode, log, &[])?;
+    let mut started = launcher.start_all(&config, Kind::Namenode, &[])?;
     for group in crate::local::groups::configs(&layout)? {
-        started += start_members(&layout, &settings, &group, Kind::Namenode, log, &[])?;
+        started += launcher.start_all(&group, Kind::Namenode, &[])?;
     }
     let dfs = Dfs::connect(&config, Options::default()).await?;
     let waiter = Waiter { layout: &layout, config: &config, dfs: &dfs, removed: Vec::new() };
@@ -116,21 +117,24 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     let waiter = Waiter { layout: &layout, config: &config, dfs: &dfs, removed: status.removed.clone() };
     let removed = &waiter.removed;
     let report = Report { context, layout: &layout, config: &config };
-    report.namenodes(&status, start.elapsed())?;
+    let (count, leader) = (config.namenodes.len(), config.namenodes.iter().find(|node| Some(node.id) == status.leader));
+    let leader = leader.map_or("none", |node| node.name.as_str());
+    report.line("namenodes", &format!("{count}/{count} ready, leader {leader}"), start.elapsed())?;
 
     let start_datanodes = Instant::now();
-    started += start_members(&layout, &settings, &config, Kind::Datanode, log, removed)?;
+    started += launcher.start_all(&config, Kind::Datanode, removed)?;
     let status = waiter.datanodes().await?;
     crate::verbs::monitor::status::warn_of_ignored_replication(context, &config, &status);
     ready::claim_root(&config).await?;
-    report.datanodes(&status, start_datanodes.elapsed())?;
+    let count = config.datanodes.len().saturating_sub(status.removed.len());
+    report.line("datanodes", &format!("{count}/{count} ready"), start_datanodes.elapsed())?;
 
     let start_groups = Instant::now();
     started +=
         Box::pin(crate::verbs::nodes::group::bring_up(context, &layout, &dfs, args.groups.map(usize::from))).await?;
     let groups = 1 + crate::local::groups::configs(&layout)?.len();
     if groups > 1 {
-        report.line("groups", format!("{groups}/{groups} ready"), start_groups.elapsed())?;
+        report.line("groups", &format!("{groups}/{groups} ready"), start_groups.elapsed())?;
     }
 
     let mut clients = scaffold::members(&config, Kind::Mount);
@@ -141,13 +145,16 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     let start_mounts = Instant::now();
     let mounted = async {
         process::wait_for_ending_mounts(&layout, &config).await?;
-        let started = start_members(&layout, &settings, &config, Kind::Mount, log, removed)?;
+        let started = launcher.start_all(&config, Kind::Mount, removed)?;
         waiter.mounts().await.map(|()| started)
     };
     started += mounted.await.map_err(|failure| {
         failure.cause("only the mount failed: the namenodes and datanodes are running, and `dfs down` stops them")
     })?;
-    report.mounts(start_mounts.elapsed())?;
+    let time = start_mounts.elapsed();
+    for mount in &config.mounts {
+        report.line("mount", &text::escape(&mount.dir.to_string_lossy()), time)?;
+    }
 
     if args.gateway && !gateway::exists(&layout) {
         Gateway::create(&layout, &config)?;
@@ -158,12 +165,12 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
         if args.hdfs {
             gateway.add_hdfs(&layout).await?;
         }
-        started += usize::from(start_member(&layout, &settings, &config, gateway::MEMBER, log)?);
+        started += usize::from(launcher.start(&config, gateway::MEMBER)?);
         gateway.wait_until_ready(&layout).await.map_err(|failure| {
             failure.cause("only the gateway failed: the other processes are running, and `dfs down` stops them")
         })?;
         let key = gateway.access_key(&layout, &config, args.gateway).await?;
-        report.line("gateway", "ready".to_owned(), start_gateway.elapsed())?;
+        report.line("gateway", "ready", start_gateway.elapsed())?;
         serving = Some((gateway, key));
     }
     if dfs.upgrade_status().await.is_ok_and(|status| status.is_some_and(|status| !status.finalized)) {
@@ -267,45 +274,37 @@ fn make_mount_point(dir: &Path) -> Result<PathBuf> {
     mounts::resolve(dir)
 }
 
-/// Starts the members that are not running and were not removed from the cluster. Returns how many it started.
-pub fn start_members(
-    layout: &Layout,
-    settings: &Settings,
-    config: &ClusterConfig,
-    kind: Kind,
-    log: Option<&str>,
-    removed: &[NodeId],
-) -> Result<usize> {
-    let mut started = 0;
-    for member in scaffold::members(config, kind) {
-        if !removed.contains(&member.id()) {
-            started += usize::from(start_member(layout, settings, config, member, log)?);
-        }
-    }
-    Ok(started)
+/// Starts the processes of a local cluster.
+pub struct Launcher<'a> {
+    pub layout: &'a Layout,
+    pub settings: &'a Settings,
+    pub log: Option<&'a str>,
 }
 
-/// Returns whether the member had to be started.
-pub fn start_member(
-    layout: &Layout,
-    settings: &Settings,
-    config: &ClusterConfig,
-    member: Member,
-    log: Option<&str>,
-) -> Result<bool> {
-    if Process::find(layout, member).is_some() {
-        return Ok(false);
+impl Launcher<'_> {
+    /// Starts the members that are not running and were not removed from the cluster. Returns how many it started.
+    pub fn start_all(&self, config: &ClusterConfig, kind: Kind, removed: &[NodeId]) -> Result<usize> {
+        let members = scaffold::members(config, kind).into_iter().filter(|member| !removed.contains(&member.id()));
+        members.map(|member| self.start(config, member).map(usize::from)).sum()
     }
-    if let Some(network) = settings.network_of(member) {
-        network.make(member)?;
-    } else if let Some(addr) = address(config, member) {
-        ports::check_free(addr)
-            .map_err(|failure| failure.at(member.name()).hint("stop that program, then try again"))?;
-        scaffold::check_http_free(layout, member)?;
+
+    /// Returns whether the member had to be started.
+    pub fn start(&self, config: &ClusterConfig, member: Member) -> Result<bool> {
+        let Launcher { layout, settings, log } = *self;
+        if Process::find(layout, member).is_some() {
+            return Ok(false);
+        }
+        if let Some(network) = settings.network_of(member) {
+            network.make(member)?;
+        } else if let Some(addr) = address(config, member) {
+            ports::check_free(addr)
+                .map_err(|failure| failure.at(member.name()).hint("stop that program, then try again"))?;
+            scaffold::check_http_free(layout, member)?;
+        }
+        scaffold::write_start_script(layout, settings, config, member, log)?;
+        process::start(layout, member)?;
+        Ok(true)
     }
-    scaffold::write_start_script(layout, settings, config, member, log)?;
-    process::start(layout, member)?;
-    Ok(true)
 }
 
 fn address(config: &ClusterConfig, member: Member) -> Option<std::net::SocketAddr> {
@@ -328,26 +327,7 @@ struct Report<'a> {
 }
 
 impl Report<'_> {
-    fn namenodes(&self, status: &Status, time: Duration) -> Result {
-        let n = self.config.namenodes.len();
-        let leader = self.config.namenodes.iter().find(|node| Some(node.id) == status.leader);
-        let leader = leader.map_or("none", |node| node.name.as_str());
-        self.line("namenodes", format!("{n}/{n} ready, leader {leader}"), time)
-    }
-
-    fn datanodes(&self, status: &Status, time: Duration) -> Result {
-        let n = self.config.datanodes.len() - status.removed.len().min(self.config.datanodes.len());
-        self.line("datanodes", format!("{n}/{n} ready"), time)
-    }
-
-    fn mounts(&self, time: Duration) -> Result {
-        self.config
-            .mounts
-            .iter()
-            .try_for_each(|mount| self.line("mount", text::escape(&mount.dir.to_string_lossy()).into_owned(), time))
-    }
-
-    fn line(&self, what: &str, how: String, time: Duration) -> Result {
+    fn line(&self, what: &str, how: &str, time: Duration) -> Result {
         if self.context.out.json || self.context.out.quiet {
             return Ok(());
         }

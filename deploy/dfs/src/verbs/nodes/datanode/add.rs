@@ -14,7 +14,7 @@ use serde_json::json;
 use crate::local::scaffold;
 use crate::local::settings::Settings;
 use crate::verbs::monitor::status;
-use crate::verbs::setup::up::start_member;
+use crate::verbs::setup::up::Launcher;
 
 #[derive(clap::Args, Debug)]
 pub struct Args {
@@ -47,7 +47,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     if member.index == next.index {
         scaffold::add_datanodes(&layout, &mut settings, &mut config, next.index)?;
     }
-    start_member(&layout, &settings, &config, member, context.global.log.as_deref())?;
+    Launcher { layout: &layout, settings: &settings, log: context.global.log.as_deref() }.start(&config, member)?;
     let dfs = Dfs::connect(&config, Options::default()).await?;
     wait_until_live(&dfs, member.id()).await?;
     let name = member.name();
