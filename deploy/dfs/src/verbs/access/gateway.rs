@@ -11,6 +11,7 @@ use dfs_cli::error::{Failure, Result};
 use dfs_cli::role;
 use dfs_client::{Dfs, ErrorKind, Options};
 use dfs_proto::msg::keys::Scope;
+use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 
 use crate::service;
@@ -37,7 +38,7 @@ pub struct Args {
 }
 
 /// Serves one or more protocols until the gateway is told to stop.
-pub type Serving = BoxFuture<'static, Result>;
+pub type Serving = BoxFuture<'static, ()>;
 
 /// With the buffers of its connections, these keep a gateway below 512 MiB.
 const DIRTY_MAX_BYTES: usize = 128 << 20;
@@ -82,13 +83,6 @@ pub async fn run(context: &Context, args: Args) -> Result {
     endpoints.iter().for_each(|endpoints| endpoints.connected(&dfs));
     let _ = service::supervise(&stop).send(());
     // When one protocol fails, the others stop too, so that a supervisor restarts the process.
-    let served = join_all(servers.into_iter().map(|server| async {
-        let ended = server.await;
-        stop.cancel();
-        ended
-    }))
-    .await;
-    let closed = dfs.shutdown().await;
-    served.into_iter().collect::<Result>()?;
-    Ok(closed?)
+    join_all(servers.into_iter().map(|server| server.map(|()| stop.cancel()))).await;
+    Ok(dfs.shutdown().await?)
 }

@@ -18,7 +18,7 @@ use dfs_hdfs::IpNet;
 use dfs_proto::FileKind;
 use serde_json::json;
 
-use self::config::{Access, Protocol, Share, SmbOptions, parse_allowed, parse_name};
+use self::config::{Protocol, Share, SmbOptions, parse_allowed, parse_name};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -85,20 +85,19 @@ pub async fn run(context: &Context, args: Args) -> Result {
         Action::Serve(args) => return serve::run(context, args).await,
     };
     operands::locate(context, [&mut export.directory]).await?;
-    let Export { directory, allow, name, listen, read_only } = export;
+    let directory = &export.directory;
     let Some((_, last)) = directory.split() else {
         return Err(Failure::usage("the root directory cannot be shared").hint("share a directory below it"));
     };
-    let name = name.map_or_else(|| parse_name(&String::from_utf8_lossy(last.as_bytes())), Ok);
-    let name = name.map_err(|reason| Failure::usage(reason).at(&directory).hint("choose a name with --name"))?;
+    let name = export.name.clone().map_or_else(|| parse_name(&String::from_utf8_lossy(last.as_bytes())), Ok);
+    let name = name.map_err(|reason| Failure::usage(reason).at(directory).hint("choose a name with --name"))?;
     let inspect = async |remote: &Remote| {
-        warn_if_hidden(context, remote, &directory).await;
-        has_schedule(remote, &directory).await
+        warn_if_hidden(context, remote, directory).await;
+        has_schedule(remote, directory).await
     };
     let is_scheduled = context.with_remote(inspect).await?;
     let share = Share { protocol, name };
-    let (text, file) =
-        (share.render(&Access { allow, listen, read_only, server_groups }, options), share.config_file());
+    let (text, file) = (share.render(&export, options, server_groups), share.config_file());
     if context.out.json {
         return context.out.object(json!({"name": share.name, "file": file, "configuration": text}));
     }
@@ -106,7 +105,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     context.out.flush()?;
     let (path, key) = (quote(directory.to_bytes()), share.key("data"));
     context.out.note(format!("save this as {file}, and a subtree key for {path} as {key}"));
-    if let Some(listen) = listen {
+    if let Some(listen) = export.listen {
         context.out.note(address::hint(listen));
     }
     if protocol == Protocol::Smb && !is_scheduled {

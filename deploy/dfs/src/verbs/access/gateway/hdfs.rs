@@ -133,8 +133,5 @@ pub async fn start(
     let gateway = Gateway::bind(dfs.clone(), config).await.map_err(|error| {
         Failure::failed(error.to_string()).hint("choose other addresses with --hdfs, --hdfs-data and --webhdfs")
     })?;
-    Ok(Box::pin(async move {
-        gateway.serve(stop).await;
-        Ok(())
-    }))
+    Ok(Box::pin(gateway.serve(stop)))
 }

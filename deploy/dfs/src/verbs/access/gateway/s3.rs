@@ -99,8 +99,5 @@ pub async fn start(args: Args, dfs: &Dfs, stop: CancellationToken) -> Result<Ser
         let failure = Failure::io(format!("cannot serve S3 on {listen}"), &error);
         if error.raw_os_error().is_some() { failure.hint("choose another address with --s3") } else { failure }
     })?;
-    Ok(Box::pin(async move {
-        server.serve(stop).await;
-        Ok(())
-    }))
+    Ok(Box::pin(server.serve(stop)))
 }

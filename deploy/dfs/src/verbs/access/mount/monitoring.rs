@@ -1,4 +1,4 @@
-//! `/metrics`, `/healthz` and `/readyz` of the roles that are clients: mounts and gateways.
+//! `/metrics`, `/healthz` and `/readyz` of the roles that are clients: mounts, gateways and mirrors.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -23,6 +23,14 @@ pub fn parse(text: &str) -> Result<Option<SocketAddr>> {
     }
 }
 
+/// `flag` is the option that chooses the address, for the failure.
+pub fn serve(addr: SocketAddr, flag: &str, name: &str, probe: impl Probe) -> Result<Server> {
+    let failed = |error: anyhow::Error| Failure::failed(format!("{error:#}"));
+    let listener = Listener::bind(addr, flag).map_err(failed)?;
+    dfs_metrics::install();
+    listener.serve(dfs_metrics::routes(name, probe), Router::new(), None).map_err(failed)
+}
+
 /// The endpoints of a mount or gateway. They answer while it still waits for the cluster.
 pub struct Endpoints {
     dfs: Arc<OnceLock<Dfs>>,
@@ -41,12 +49,9 @@ impl Endpoints {
     }
 
     fn serve<P: Probe>(addr: SocketAddr, flag: &str, name: &str, probe: impl FnOnce(Client) -> P) -> Result<Endpoints> {
-        let failed = |error: anyhow::Error| Failure::failed(format!("{error:#}"));
-        let listener = Listener::bind(addr, flag).map_err(failed)?;
-        dfs_metrics::install();
         let dfs = Arc::new(OnceLock::new());
-        let routes = dfs_metrics::routes(name, probe(Client { dfs: dfs.clone(), runtime: Handle::current() }));
-        Ok(Endpoints { dfs, _server: listener.serve(routes, Router::new(), None).map_err(failed)? })
+        let probe = probe(Client { dfs: dfs.clone(), runtime: Handle::current() });
+        Ok(Endpoints { dfs, _server: serve(addr, flag, name, probe)? })
     }
 
     pub fn connected(&self, dfs: &Dfs) {

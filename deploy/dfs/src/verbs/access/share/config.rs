@@ -5,6 +5,8 @@ use std::net::IpAddr;
 use dfs_hdfs::{IpNet, parse_network};
 use dfs_proto::msg::history::SCHEDULED_PREFIX;
 
+use super::Export;
+
 const SMB_TEMPLATE: &str = include_str!("../../../../../shares/smb.conf.in");
 const NFS_TEMPLATE: &str = include_str!("../../../../../shares/nfs.conf.in");
 
@@ -39,14 +41,6 @@ pub struct SmbOptions {
     case_sensitive: bool,
 }
 
-pub struct Access {
-    pub allow: Vec<IpNet>,
-    pub listen: Option<IpAddr>,
-    pub read_only: bool,
-    /// NFS only.
-    pub server_groups: bool,
-}
-
 pub struct Share {
     pub protocol: Protocol,
     /// Has passed [`parse_name`].
@@ -68,17 +62,17 @@ impl Share {
         format!("/run/dfs-share/{}/{}", self.protocol.name(), self.name)
     }
 
-    pub fn render(&self, access: &Access, smb: SmbOptions) -> String {
+    pub(super) fn render(&self, export: &Export, smb: SmbOptions, server_groups: bool) -> String {
         let (template, listen) = match self.protocol {
             Protocol::Smb => {
                 // With a full prefix, Samba takes the address for a network, and skips it unless an interface has it already.
                 let lines = |address: IpAddr| format!("interfaces = {address}/1\n    bind interfaces only = yes");
-                (SMB_TEMPLATE, access.listen.map(lines))
+                (SMB_TEMPLATE, export.listen.map(lines))
             }
-            Protocol::Nfs => (NFS_TEMPLATE, access.listen.map(|address| format!("Bind_Addr = {address};"))),
+            Protocol::Nfs => (NFS_TEMPLATE, export.listen.map(|address| format!("Bind_Addr = {address};"))),
         };
         let listen = listen.map(|lines| format!("    {lines}\n")).unwrap_or_default();
-        let allow = access.allow.iter().map(client_entry).collect::<Vec<_>>().join(", ");
+        let allow = export.allow.iter().map(client_entry).collect::<Vec<_>>().join(", ");
         let run = self.run_directory();
         let yes_or_no = |is_set: bool| if is_set { "yes" } else { "no" };
         let values = [
@@ -87,9 +81,9 @@ impl Share {
             ("{listen}\n", listen.as_str()),
             ("{allow}", allow.as_str()),
             ("{scheduled}", SCHEDULED_PREFIX),
-            ("{access}", if access.read_only { "RO" } else { "RW" }),
-            ("{server_groups}", if access.server_groups { "true" } else { "false" }),
-            ("{read_only}", yes_or_no(access.read_only)),
+            ("{access}", if export.read_only { "RO" } else { "RW" }),
+            ("{server_groups}", if server_groups { "true" } else { "false" }),
+            ("{read_only}", yes_or_no(export.read_only)),
             ("{exclusive}", yes_or_no(smb.exclusive)),
             ("{case_sensitive}", yes_or_no(smb.case_sensitive)),
         ];

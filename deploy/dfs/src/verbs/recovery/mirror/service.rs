@@ -9,7 +9,7 @@ use std::time::Duration;
 use dfs_cli::context::Context;
 use dfs_cli::error::{Exit, Failure, Result};
 use dfs_cli::role;
-use dfs_metrics::{Listener, Probe, Router, Sample, Server};
+use dfs_metrics::{Probe, Sample};
 use dfs_trees::mirror::{Mode, Record, Role, Site};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
@@ -18,6 +18,7 @@ use tracing::{info, warn};
 use super::pair::{Pair, with_site};
 use super::report;
 use crate::service;
+use crate::verbs::access::mount::monitoring;
 
 /// After an outage, the next pass does not wait for a long interval.
 const RETRY: Duration = Duration::from_secs(60);
@@ -45,8 +46,8 @@ pub async fn run(
     let (sent_bytes, failures, has_succeeded) = Default::default();
     let state =
         Arc::new(State { interval, lag_s: Mutex::new((0, Instant::now())), sent_bytes, failures, has_succeeded });
-    let server = http.map(|addr| serve(addr, &pair.target.to_string(), state.clone())).transpose();
-    let _server = server.map_err(|error| Failure::failed(format!("{error:#}")))?;
+    let serve = |addr| monitoring::serve(addr, "--http HOST:PORT", &pair.target.to_string(), Monitor(state.clone()));
+    let _server = http.map(serve).transpose()?;
     let _ = service::supervise(&stop).send(());
     let passes = async {
         loop {
@@ -95,12 +96,6 @@ impl State {
         }
         Ok(())
     }
-}
-
-fn serve(addr: SocketAddr, name: &str, state: Arc<State>) -> anyhow::Result<Server> {
-    let listener = Listener::bind(addr, "--http HOST:PORT")?;
-    dfs_metrics::install();
-    listener.serve(dfs_metrics::routes(name, Monitor(state)), Router::new(), None)
 }
 
 struct Monitor(Arc<State>);
