@@ -93,6 +93,10 @@ fn names(command_line: &[u8], folder: &Path) -> bool {
     command_line.split(|byte| *byte == 0).any(|argument| argument.starts_with(&prefix))
 }
 
+pub fn this_program() -> Result<PathBuf> {
+    std::env::current_exe().map_err(|error| Failure::io("cannot find this program", &error))
+}
+
 /// Runs a start script, which returns when the process has been started.
 pub fn start(layout: &Layout, member: Member) -> Result {
     let script = layout.start(member);

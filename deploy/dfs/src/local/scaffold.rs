@@ -21,6 +21,7 @@ use toml_edit::{ArrayOfTables, DocumentMut, Table, value};
 use super::gateway::{self, Gateway};
 use super::images;
 use super::ports::{self, Ports};
+use super::process::this_program;
 use super::settings::{Filesystem, Settings};
 
 /// Creates a new cluster in an empty directory, without starting it. It writes `cluster.toml` last.
@@ -266,9 +267,8 @@ pub fn write_start_script(
     member: Member,
     log: Option<&str>,
 ) -> Result {
-    let binary = std::env::current_exe().map_err(|error| Failure::io("cannot find this program", &error))?;
     // If the binary was replaced while it ran, the new one has the old name.
-    let binary = binary.to_string_lossy().trim_end_matches(" (deleted)").to_owned();
+    let binary = this_program()?.to_string_lossy().trim_end_matches(" (deleted)").to_owned();
     let config_file = layout.config(member);
     let mut command = settings.network_of(member).map_or_else(Vec::new, |network| network.prefix(member));
     command.push(binary);

@@ -25,7 +25,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use self::options::MountWishes;
 use crate::local::mounts;
-use crate::local::process::{log_tail, with_causes_from};
+use crate::local::process::{log_tail, this_program, with_causes_from};
 
 /// Mount the cluster on a directory
 #[derive(clap::Args, Debug)]
@@ -175,15 +175,12 @@ async fn start_in_background(context: &Context, args: &Args, wishes: &MountWishe
     let mut starting = Starting { child: spawn(context, args, cluster, &dir, log)?, keep: false };
     let (started, limit) = (Instant::now(), wishes.wait().limit().map(|wait| wait.saturating_add(START_MARGIN)));
     let child = &mut starting.child;
+    let (shown, log) = (dir.to_string_lossy(), log_path.to_string_lossy());
+    let (shown, log, process) = (escape(&shown), escape(&log), child.id());
     loop {
         let answers = mounts::answers(&dir, Duration::from_secs(5)).await;
         if answers || started.elapsed() >= KEPT_WAIT && super::umount::has_pending(&dir).await {
-            context.out.note(format!(
-                "{} is mounted, process {}, log {}",
-                escape(&dir.to_string_lossy()),
-                child.id(),
-                escape(&log_path.to_string_lossy())
-            ));
+            context.out.note(format!("{shown} is mounted, process {process}, log {log}"));
             starting.keep = true;
             if !answers {
                 context.out.warning(STILL_STORING);
@@ -205,10 +202,7 @@ async fn start_in_background(context: &Context, args: &Args, wishes: &MountWishe
         }
         if wishes.background && started.elapsed() >= FOREGROUND_WAIT {
             context.out.note(format!(
-                "{} is not mounted yet: process {} keeps waiting for the cluster, log {}",
-                escape(&dir.to_string_lossy()),
-                child.id(),
-                escape(&log_path.to_string_lossy())
+                "{shown} is not mounted yet: process {process} keeps waiting for the cluster, log {log}"
             ));
             starting.keep = true;
             return Ok(());
@@ -233,8 +227,7 @@ impl Drop for Starting {
 }
 
 fn spawn(context: &Context, args: &Args, cluster: &Path, dir: &Path, log: fs::File) -> Result<Child> {
-    let program = std::env::current_exe().map_err(|error| Failure::io("cannot find this program", &error))?;
-    let mut command = Command::new(program);
+    let mut command = Command::new(this_program()?);
     command.args(command_line(context, args, cluster, "--detached", dir));
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
     command.spawn().map_err(|error| Failure::io("cannot start the mount process", &error))

@@ -25,6 +25,7 @@ use dfs_proto::msg::admin::{Liveness, Status};
 use dfs_proto::msg::group::NamenodeAddr;
 use serde_json::json;
 
+use crate::local::process::this_program;
 use crate::local::settings::{check_group, check_replication};
 use crate::local::{ports, ready, scaffold};
 use crate::machines::{self, Listed, Machine, Setup, Wishes};
@@ -275,10 +276,6 @@ fn of_machines(context: &Context) -> Result<Layout> {
             .hint("pass the directory that `dfs cluster new` created with --cluster"));
     }
     Ok(layout)
-}
-
-fn this_program() -> Result<PathBuf> {
-    std::env::current_exe().map_err(|error| Failure::io("cannot find this program", &error))
 }
 
 /// The directories that were generated for some machines.

@@ -20,7 +20,7 @@ use super::wait::Wait;
 pub struct MountWishes {
     /// `None` unless `hard` or `soft` is given.
     hard: Option<bool>,
-    pub deadline: Option<Duration>,
+    deadline: Option<Duration>,
     /// `bg`: the command returns although the cluster has not answered, and the mount's process keeps trying.
     pub background: bool,
     retry: Option<Duration>,
@@ -93,6 +93,9 @@ const KNOWN: &str = "ro, rw, cluster=FILE, subdir=DIR, allow_other, noallow_othe
 const CACHE_SIZES: RangeInclusive<u64> = 16 << 20..=16 << 40;
 const CACHE_SIZE_DEFAULT: u64 = 10 << 30;
 
+/// The default of `retry=` with `bg`, as in nfs(5).
+const BACKGROUND_RETRY: Duration = Duration::from_secs(10_000 * 60);
+
 const THREADS: RangeInclusive<usize> = 1..=64;
 
 /// Where the kernel's read-ahead is set.
@@ -116,23 +119,19 @@ impl MountWishes {
 
     pub(super) fn take(&mut self, option: &str, sloppy: bool) -> Result {
         let (name, value) = option.split_once('=').map_or((option, None), |(name, value)| (name, Some(value)));
+        let unknown = |hint: &str| Err(Failure::usage(format!("unknown mount option `{option}`")).hint(hint));
         match (name, value) {
-            ("ro", None) => self.read_only = true,
-            ("rw", None) => self.read_only = false,
+            ("ro" | "rw", None) => self.read_only = name == "ro",
             ("allow_other" | "allow_root" | "noallow_other", None) => {
                 (self.allow_other, self.allow_root) = (Some(name == "allow_other"), name == "allow_root");
             }
             ("private_acl", None) => self.private_acl = true,
-            ("suid", None) => self.suid = true,
-            ("nosuid", None) => self.suid = false,
-            ("dev", None) => self.dev = true,
-            ("nodev", None) => self.dev = false,
-            ("exec", None) => self.noexec = false,
-            ("noexec", None) => self.noexec = true,
+            ("suid" | "nosuid", None) => self.suid = name == "suid",
+            ("dev" | "nodev", None) => self.dev = name == "dev",
+            ("exec" | "noexec", None) => self.noexec = name == "noexec",
             ("hard" | "soft", None) => self.hard = Some(name == "hard"),
             ("deferred_close" | "nodeferred_close", None) => self.deferred_close = name == "deferred_close",
-            ("bg", None) => self.background = true,
-            ("fg", None) => self.background = false,
+            ("bg" | "fg", None) => self.background = name == "bg",
             ("retry", Some(time)) => self.retry = Some(retry(option, time)?),
             ("writebehind", None) => self.dirsync = false,
             ("nowritebehind" | "dirsync", None) => self.dirsync = true,
@@ -159,19 +158,12 @@ impl MountWishes {
             (name, Some(label)) if Labels::is_option(name) => self.labels.set(name, label)?,
             _ if sloppy => {}
             ("uid" | "gid", Some(_)) => {
-                return Err(Failure::usage(format!("unknown mount option `{option}`"))
-                    .hint("to map all users to one, use `-o all_squash,anonuid=N,anongid=N`"));
+                return unknown("to map all users to one, use `-o all_squash,anonuid=N,anongid=N`");
             }
             (name, None) if IGNORED.contains(&name) => {}
             (name, _) if name.starts_with("x-") || name == "comment" => {}
-            (name, None) if !self.labels.is_empty() && is_category(name) => {
-                return Err(Failure::usage(format!("unknown mount option `{option}`")).hint(QUOTE_HINT));
-            }
-            _ => {
-                return Err(
-                    Failure::usage(format!("unknown mount option `{option}`")).hint(format!("the options are {KNOWN}"))
-                );
-            }
+            (name, None) if !self.labels.is_empty() && is_category(name) => return unknown(QUOTE_HINT),
+            _ => return unknown(&format!("the options are {KNOWN}")),
         }
         Ok(())
     }
@@ -206,8 +198,8 @@ impl MountWishes {
                 ("dirsync", text(&(wishes.dirsync || !wishes.cache_metadata()))),
                 ("subdir", text(&mount.subdir.components().collect::<PathBuf>())),
                 ("deferred_close", text(&wishes.deferred_close)),
-                ("deadline", text(&wishes.deadline.unwrap_or(Options::default().op_deadline))),
-                ("hard or soft", text(&wishes.is_hard())),
+                ("deadline", text(&wishes.client().op_deadline)),
+                ("hard or soft", text(&wishes.client().hard)),
                 ("noatime", text(&wishes.no_atime)),
                 ("cluster", text(&wishes.cluster)),
                 ("fsname", text(&wishes.fsname)),
@@ -226,33 +218,33 @@ impl MountWishes {
 
     /// Whether the client may cache names for all users. That requires the kernel to check search permissions, which it
     /// cannot do if the cluster sees other user IDs than the kernel.
-    pub fn cache_metadata(&self) -> bool {
+    fn cache_metadata(&self) -> bool {
         !self.root_squash && !self.all_squash
     }
 
-    /// Whether new directories are delegated to the mount, which sends the changes in them a moment later.
-    pub fn write_behind(&self) -> bool {
-        self.cache_metadata() && !self.dirsync && !self.read_only
-    }
-
-    pub fn sync_on_close(&self) -> bool {
-        !self.deferred_close
-    }
-
-    /// Whether calls wait for the cluster without a deadline. A `deadline` implies `soft`, unless `hard` is given too.
-    pub fn is_hard(&self) -> bool {
-        self.hard.unwrap_or(self.deadline.is_none())
+    /// The options of the mount's client.
+    pub fn client(&self) -> Options {
+        Options {
+            op_deadline: self.deadline.unwrap_or(Options::default().op_deadline),
+            // A `deadline` implies `soft`, unless `hard` is given too.
+            hard: self.hard.unwrap_or(self.deadline.is_none()),
+            sync_on_close: !self.deferred_close,
+            cache_metadata: self.cache_metadata(),
+            write_behind: self.cache_metadata() && !self.dirsync && !self.read_only,
+            atime: !self.no_atime && !self.read_only,
+            ..Options::default()
+        }
     }
 
     /// How long the mount waits for the cluster before it gives up. Only the option `hard` itself removes that limit, so
     /// that a wrong address does not make a plain `dfs mount` hang.
     pub fn wait(&self) -> Wait {
-        Wait::of(
-            self.retry,
-            self.background,
-            self.hard == Some(true),
-            self.deadline.unwrap_or(Options::default().op_deadline),
-        )
+        match self.retry {
+            Some(time) if !time.is_zero() => Wait::For(time),
+            None if self.hard == Some(true) => Wait::Forever,
+            None if self.background => Wait::For(BACKGROUND_RETRY),
+            _ => Wait::Once(self.client().op_deadline),
+        }
     }
 
     /// The directory and the size of the persistent cache, if the mount has one.
@@ -268,11 +260,6 @@ impl MountWishes {
                 quote_path(dir)
             ))),
         }
-    }
-
-    /// Whether reading sets atime.
-    pub fn atime(&self) -> bool {
-        !self.no_atime && !self.read_only
     }
 
     /// `source` is what the mount table shows unless `fsname` was given.
@@ -400,7 +387,7 @@ mod tests {
         )
         .unwrap();
         assert_eq!(wishes.allow_other, Some(true));
-        assert!(wishes.is_hard() && !wishes.read_only);
+        assert!(wishes.client().hard && !wishes.read_only);
         assert_eq!((wishes.fsname.as_deref(), wishes.threads), (Some("prod"), Some(3)));
         assert_eq!(wishes.deadline, Some(Duration::from_millis(500)));
         assert_eq!(parse("").unwrap(), MountWishes::default());
@@ -438,7 +425,7 @@ mod tests {
     #[test]
     fn the_last_of_two_that_contradict_counts() {
         assert!(!parse("ro,rw").unwrap().read_only);
-        assert!(!parse("hard,soft").unwrap().is_hard());
+        assert!(!parse("hard,soft").unwrap().client().hard);
         assert_eq!(mounted("root_squash,no_root_squash").squash, Squash::Off);
         assert!(!parse("sync,async").unwrap().sync && !parse("noatime,strictatime").unwrap().no_atime);
     }
@@ -464,16 +451,17 @@ mod tests {
     #[test]
     fn names_are_written_behind_unless_they_are_to_be_synced_or_cannot_be_decided_here() {
         for behind in ["", "dirsync,async", "sync,writebehind", "root_squash,no_root_squash"] {
-            assert!(parse(behind).unwrap().write_behind(), "{behind}");
+            assert!(parse(behind).unwrap().client().write_behind, "{behind}");
         }
         for waits in ["dirsync", "sync", "nowritebehind", "ro", "all_squash"] {
-            assert!(!parse(waits).unwrap().write_behind(), "{waits}");
+            assert!(!parse(waits).unwrap().client().write_behind, "{waits}");
         }
     }
 
     #[test]
     fn calls_and_closes_wait_unless_an_option_says_otherwise() {
-        let waits = |options| parse(options).map(|wishes| (wishes.is_hard(), wishes.sync_on_close())).unwrap();
+        let waits =
+            |options| parse(options).map(|wishes| (wishes.client().hard, wishes.client().sync_on_close)).unwrap();
         assert_eq!(["", "deadline=5,hard", "deferred_close,nodeferred_close"].map(waits), [(true, true); 3]);
         assert_eq!(["soft", "deadline=5", "deferred_close"].map(waits), [(false, true), (false, true), (true, false)]);
     }

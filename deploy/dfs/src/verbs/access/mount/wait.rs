@@ -6,9 +6,6 @@ use dfs_cli::error::{Exit, Failure, Result};
 use dfs_client::api::dfs::ready_within;
 use dfs_client::{ClusterConfig, Dfs, Options};
 
-/// The default of `retry=` with `bg`, as in nfs(5).
-const BACKGROUND_RETRY: Duration = Duration::from_secs(10_000 * 60);
-
 /// The pause between two attempts.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -24,16 +21,6 @@ pub enum Wait {
 }
 
 impl Wait {
-    pub fn of(retry: Option<Duration>, background: bool, hard: bool, deadline: Duration) -> Wait {
-        match retry {
-            Some(Duration::ZERO) => Wait::Once(deadline),
-            Some(time) => Wait::For(time),
-            None if hard => Wait::Forever,
-            None if background => Wait::For(BACKGROUND_RETRY),
-            None => Wait::Once(deadline),
-        }
-    }
-
     pub fn limit(self) -> Option<Duration> {
         match self {
             Wait::Once(time) | Wait::For(time) => Some(time),

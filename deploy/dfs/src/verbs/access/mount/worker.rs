@@ -34,15 +34,9 @@ pub async fn run(
     let stop = role::stop_signal()?;
     let worker = Worker::attach(stop.clone()).await.map_err(failed)?;
     let options = Options {
-        op_deadline: wishes.deadline.unwrap_or(Options::default().op_deadline),
-        hard: wishes.is_hard(),
-        sync_on_close: wishes.sync_on_close(),
-        cache_metadata: wishes.cache_metadata(),
-        write_behind: wishes.write_behind(),
-        atime: wishes.atime(),
         session_folder: session_folder(),
         description: format!("mount {} on {}, process {}", absolute(&args.dir)?.display(), host_name(), parent_id()),
-        ..Options::default()
+        ..wishes.client()
     };
     let mut mount_options = wishes.for_mount(&args.dir, cluster, &options);
     let (cluster_file, subdir) = (cluster.to_owned(), mount_options.subdir.clone());

@@ -20,6 +20,7 @@ use rustix::process::{Pid, Signal, geteuid, kill_process};
 use super::config::{Protocol, Share, parse_name};
 use super::{address, keys, nfs_versions};
 use crate::local::mounts;
+use crate::local::process::this_program;
 
 /// SMB clients rarely flush, and NFS clients resend unstable writes only after a restart of the server. Only `sync`
 /// therefore keeps an acknowledged write when the mount dies. `retry` limits the wait for the cluster to a minute.
@@ -104,8 +105,7 @@ fn restart_under_lock(context: &Context, share: &Share) -> Result {
 }
 
 fn dfs_with_key(share: &Share, key: &str) -> Result<Command> {
-    let program = std::env::current_exe().map_err(|error| Failure::io("cannot find this program", &error))?;
-    let mut command = Command::new(program);
+    let mut command = Command::new(this_program()?);
     command.arg("--cluster").arg(share.key(key)).args(dfs_cli::logging::format_flag());
     Ok(command)
 }

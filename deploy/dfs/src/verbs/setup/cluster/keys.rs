@@ -25,7 +25,7 @@ use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, NodeId, Role};
 use dfs_rpc::pki::{self, Authority, LIFETIME_MAX};
 use serde_json::{Value, json};
 
-use super::this_program;
+use crate::local::process::this_program;
 use crate::machines;
 use crate::verbs::monitor::status;
 
