@@ -5,5 +5,6 @@ pub mod datanode;
 pub mod group;
 pub mod junction;
 pub mod namenode;
+mod progress;
 pub mod scrub;
 pub mod volume;

@@ -14,6 +14,7 @@ use dfs_proto::limits::BALANCE_POINTS_MAX;
 use dfs_proto::msg::admin::{AdminState, Balance, DatanodeStatus, Liveness, Status};
 use serde_json::json;
 
+use super::progress::Progress;
 use crate::verbs::monitor::status::{self, admin_state_name};
 
 /// Show or configure the balancing of disk usage across datanodes
@@ -43,8 +44,6 @@ enum Switch {
 }
 
 const POLL: Duration = Duration::from_millis(500);
-/// The interval between progress lines if the output is not a terminal.
-const REPORT_EVERY: Duration = Duration::from_secs(10);
 /// How long the cluster must stay balanced before the wait ends. The leader checks once a second, and heartbeats come
 /// once a second.
 const SETTLED: Duration = Duration::from_secs(4);
@@ -71,7 +70,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
 
 /// Polls until the cluster has been balanced for a moment, or balancing cannot continue.
 async fn wait(context: &Context, dfs: &Dfs) -> Result<Totals> {
-    let (mut told, mut even_since) = (None::<Instant>, None::<Instant>);
+    let (mut progress, mut even_since) = (Progress::default(), None::<Instant>);
     loop {
         let totals = match Totals::ask(dfs).await {
             Ok(totals) => totals,
@@ -94,11 +93,7 @@ async fn wait(context: &Context, dfs: &Dfs) -> Result<Totals> {
         } else if even_since.get_or_insert_with(Instant::now).elapsed() >= SETTLED {
             return Ok(totals);
         }
-        let every = if context.out.stderr_is_terminal { Duration::from_secs(1) } else { REPORT_EVERY };
-        if told.is_none_or(|told| told.elapsed() >= every) {
-            context.out.note(summary(status));
-            told = Some(Instant::now());
-        }
+        progress.note(&context.out, summary(status));
         tokio::time::sleep(POLL).await;
     }
 }

@@ -70,8 +70,12 @@ impl Args {
 }
 
 pub async fn run(context: &Context, args: Args) -> Result {
-    match (args.task, args.config) {
-        (Some(Task::Verify { files }), _) => {
+    let Some(task) = args.task else {
+        // Clap requires the file if there is no subcommand.
+        return serve(args.config.unwrap_or_default()).await;
+    };
+    match task {
+        Task::Verify { files } => {
             let mut tally = Tally::default();
             for file in &files {
                 let done = verify(context, file);
@@ -79,16 +83,13 @@ pub async fn run(context: &Context, args: Args) -> Result {
             }
             tally.end()
         }
-        (Some(Task::List), _) => list::run(context).await,
-        (Some(Task::Add(args)), _) => add::run(context, args).await,
-        (Some(Task::Decommission(args)), _) => admin_state::decommission(context, args).await,
-        (Some(Task::Recommission { node }), _) => admin_state::recommission(context, &node).await,
-        (Some(Task::Maintenance(args)), _) => admin_state::maintenance(context, args).await,
-        (Some(Task::Remove(args)), _) => admin_state::remove(context, args).await,
-        (Some(Task::EmptyTrash(args)), _) => empty_trash::run(context, args).await,
-        (None, Some(config)) => serve(config).await,
-        // Clap requires one of the two.
-        (None, None) => Ok(()),
+        Task::List => list::run(context).await,
+        Task::Add(args) => add::run(context, args).await,
+        Task::Decommission(args) => admin_state::decommission(context, args).await,
+        Task::Recommission { node } => admin_state::recommission(context, &node).await,
+        Task::Maintenance(args) => admin_state::maintenance(context, args).await,
+        Task::Remove(args) => admin_state::remove(context, args).await,
+        Task::EmptyTrash(args) => empty_trash::run(context, args).await,
     }
 }
 

@@ -19,6 +19,8 @@ use dfs_proto::{Attr, ErrorKind};
 use futures::future::join_all;
 use serde_json::{Value, json};
 
+use crate::verbs::recovery::mirror::copy_options;
+
 /// Assign directories to metadata groups
 #[derive(clap::Args, Debug)]
 #[command(before_help = "\
@@ -78,7 +80,6 @@ pub async fn run(context: &Context, args: Args) -> Result {
         operands::require_writable_entries([&*path]).await?;
         path.require_entry("change")?;
     }
-    let options = if matches!(task, Task::Move(_)) { Some(migration::options()) } else { None };
     let work = async |remote: &Remote| match &task {
         Task::Move(args) => Box::pin(migration::run(context, remote, args)).await,
         Task::Add { path, group } => report(context, path, &add(remote, path, *group).await?),
@@ -86,9 +87,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
         Task::Remove { path } => remove(context, remote, path).await,
         Task::List => list(context, remote).await,
     };
-    match options {
-        Some(options) => context.with_remote_using(options, work).await,
-        None => context.with_remote(work).await,
+    match task {
+        Task::Move(_) => context.with_remote_using(copy_options(), work).await,
+        _ => context.with_remote(work).await,
     }
 }
 

@@ -102,29 +102,10 @@ impl Args {
 }
 
 pub async fn run(context: &Context, args: Args) -> Result {
-    match (args.question, args.config) {
-        (Some(question), _) => ask(context, question).await,
-        (None, Some(config)) => serve(config).await,
-        // Clap requires one of the two.
-        (None, None) => Ok(()),
-    }
-}
-
-async fn serve(path: PathBuf) -> Result {
-    let config = dfs_namenode::Config::load(&path).map_err(|error| role::bad_config(&path, &error))?;
-    let cluster = config.cluster_id().map_err(|error| role::bad_config(&path, &error))?;
-    let me = PeerIdentity { cluster, role: Role::Namenode, id: NodeId(config.node) };
-    role::learn_own_addresses(&path, &config.also_advertise, me, config.listen)?;
-    role::check_node(&path, &config.tls, me, &[config.listen, config.raft_listen])?;
-    let name = config.name.clone();
-    let rules = crate::verbs::monitor::console::health_rules(&path, &config)
-        .map_err(|error| role::bad_config(&path, &error))?;
-    let failed = |error| role::failed(&format!("namenode {name} failed"), &error);
-    let stop = role::stop_signal()?;
-    dfs_namenode::run(config, Some(rules), service::supervise(&stop), stop).await.map_err(failed)
-}
-
-async fn ask(context: &Context, question: Question) -> Result {
+    let Some(question) = args.question else {
+        // Clap requires the file if there is no subcommand.
+        return serve(args.config.unwrap_or_default()).await;
+    };
     match question {
         Question::Leader => leader(context).await,
         Question::PurgeLog => {
@@ -141,6 +122,20 @@ async fn ask(context: &Context, question: Question) -> Result {
         Question::Hash { index } => hash::run(context, index).await,
         Question::TransferLeader { to } => group::transfer_leader(context, to.as_deref()).await,
     }
+}
+
+async fn serve(path: PathBuf) -> Result {
+    let config = dfs_namenode::Config::load(&path).map_err(|error| role::bad_config(&path, &error))?;
+    let cluster = config.cluster_id().map_err(|error| role::bad_config(&path, &error))?;
+    let me = PeerIdentity { cluster, role: Role::Namenode, id: NodeId(config.node) };
+    role::learn_own_addresses(&path, &config.also_advertise, me, config.listen)?;
+    role::check_node(&path, &config.tls, me, &[config.listen, config.raft_listen])?;
+    let name = config.name.clone();
+    let rules = crate::verbs::monitor::console::health_rules(&path, &config)
+        .map_err(|error| role::bad_config(&path, &error))?;
+    let failed = |error| role::failed(&format!("namenode {name} failed"), &error);
+    let stop = role::stop_signal()?;
+    dfs_namenode::run(config, Some(rules), service::supervise(&stop), stop).await.map_err(failed)
 }
 
 async fn leader(context: &Context) -> Result {

@@ -13,7 +13,8 @@ use dfs_proto::NodeId;
 use dfs_proto::msg::admin::{DatanodeStatus, Liveness, Status};
 use serde_json::json;
 
-use crate::verbs::monitor::status::datanode_object;
+use super::progress::Progress;
+use crate::verbs::monitor::status::{bad_replicas, datanode_object};
 
 /// Show when replica checksums were last verified, or verify them now
 #[derive(clap::Args, Debug)]
@@ -35,8 +36,6 @@ pub struct Args {
 }
 
 const POLL: Duration = Duration::from_millis(500);
-/// The interval between progress lines if the output is not a terminal.
-const REPORT_EVERY: Duration = Duration::from_secs(10);
 /// If a datanode has not accepted the request after this long, the request was lost and the command repeats it.
 const REPEAT: Duration = Duration::from_secs(10);
 
@@ -58,7 +57,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         context.out.note(format!("started a scrub on {count}; `dfs scrub` shows the progress"));
         return if context.out.json { show(context, &before, &wanted, &names) } else { Ok(()) };
     }
-    let (mut told, mut repeated) = (None::<Instant>, Instant::now());
+    let (mut progress, mut repeated) = (Progress::default(), Instant::now());
     loop {
         tokio::time::sleep(POLL).await;
         let totals = match Totals::ask(&dfs).await {
@@ -87,25 +86,17 @@ pub async fn run(context: &Context, args: Args) -> Result {
         if untold.is_empty() && left == 0 {
             let status = totals.checked(context);
             show(context, &status, &wanted, &names)?;
-            let damaged = status.repair.damaged;
-            return match damaged {
+            return match status.repair.damaged {
                 0 => Ok(()),
-                damaged => Err(Failure::failed(format!(
-                    "{} not yet repaired",
-                    crate::verbs::monitor::status::bad_replicas(damaged, &status)
-                ))
-                .hint("`dfs wait-healthy` waits for the repair; `dfs fsck` lists unreadable files")),
+                damaged => Err(Failure::failed(format!("{} not yet repaired", bad_replicas(damaged, &status)))
+                    .hint("`dfs wait-healthy` waits for the repair; `dfs fsck` lists unreadable files")),
             };
         }
         if !untold.is_empty() && repeated.elapsed() >= REPEAT {
             dfs.scrub(untold).await?;
             repeated = Instant::now();
         }
-        let every = if context.out.stderr_is_terminal { Duration::from_secs(1) } else { REPORT_EVERY };
-        if told.is_none_or(|told| told.elapsed() >= every) {
-            context.out.note(format!("{} left, {}", plural(left, "replica"), units::human(left_bytes)));
-            told = Some(Instant::now());
-        }
+        progress.note(&context.out, format!("{} left, {}", plural(left, "replica"), units::human(left_bytes)));
     }
 }
 

@@ -91,28 +91,16 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let dfs = Dfs::connect(&config, Options::default()).await?;
     let status = status::ask_leader(&dfs).await?;
     let names = NodeNames::new(&config).with_datanodes(&status);
-    let mut label = None;
-    let mut may_lose = false;
-    let mut refuses_system_disk = false;
-    let (place, make): (Where, fn(String) -> Manage) = match args.task {
+    let (place, make, may_lose): (&Where, fn(String) -> Manage, bool) = match &args.task {
         Task::List { node } => return list(context, &status, node.as_deref(), &names, &Labels::ask(&dfs).await),
-        Task::Add { place, class, system_disk } => {
-            label = class;
-            refuses_system_disk = !system_disk;
-            (place, |path| Manage::AddVolume { path })
-        }
-        Task::Drain { place, accept_loss } => {
-            may_lose = accept_loss;
-            (place, |path| Manage::DrainVolume { path })
-        }
-        Task::Replace { place, accept_loss } => {
-            may_lose = accept_loss;
-            (place, |path| Manage::ReplaceVolume { path })
-        }
+        Task::Add { place, .. } => (place, |path| Manage::AddVolume { path }, false),
+        Task::Drain { place, accept_loss } => (place, |path| Manage::DrainVolume { path }, *accept_loss),
+        Task::Replace { place, accept_loss } => (place, |path| Manage::ReplaceVolume { path }, *accept_loss),
     };
+    let label = if let Task::Add { class, .. } = &args.task { class.clone() } else { None };
     let node = find(&status, &place.node, &names)?;
     let name = names.of(node.node);
-    let path = path_of(&place)?;
+    let path = path_of(place)?;
     let request = make(path.clone());
     let has_failed = !matches!(request, Manage::AddVolume { .. }) && guard::has_failed(&dfs, node, &path).await?;
     if !may_lose {
@@ -143,7 +131,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         _ => format!("{} is now a volume of {name}", escape(&path)),
     };
     let at = ReplicaAt { node: node.node, addr: node.addr };
-    if refuses_system_disk
+    if matches!(args.task, Task::Add { system_disk: false, .. })
         && let ManageReply::Volumes(others) = dfs.manage(at, Manage::SameFileSystem { path: path.clone() }).await?
         && others == ["/"]
     {

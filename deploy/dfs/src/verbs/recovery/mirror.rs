@@ -11,7 +11,9 @@ use dfs_cli::context::Context;
 use dfs_cli::error::Result;
 use dfs_cli::operands;
 use dfs_cli::path::DfsPath;
+use dfs_cli::session_records::session_folder;
 use dfs_cli::units::TypedDuration;
+use dfs_client::Options;
 use dfs_trees::mirror::{KEEP_MAX, Mode, Record, Role};
 use parking_lot::Mutex;
 
@@ -64,6 +66,16 @@ enum Task {
 impl Args {
     pub fn is_role(&self) -> bool {
         matches!(self.task, Task::Run { every: Some(_), .. })
+    }
+}
+
+/// For the passes of a mirror or a move. A pass reads in parallel by itself, and prefetching would read unchanged bytes.
+pub fn copy_options() -> Options {
+    Options {
+        readahead_max_bytes: 0,
+        dirty_max_bytes: 128 << 20,
+        session_folder: session_folder(),
+        ..Options::default()
     }
 }
 

@@ -8,7 +8,7 @@ use dfs_cli::layout::{Kind, Layout, Member};
 use dfs_cli::units;
 use dfs_client::{Dfs, Options};
 use dfs_proto::NodeId;
-use dfs_proto::msg::admin::Liveness;
+use dfs_proto::msg::admin::{DatanodeStatus, Liveness};
 use serde_json::json;
 
 use crate::local::scaffold;
@@ -62,17 +62,13 @@ pub async fn run(context: &Context, args: Args) -> Result {
 
 async fn wait_until_live(dfs: &Dfs, node: NodeId) -> Result {
     let end = Instant::now() + DEADLINE;
-    loop {
-        let heard = status::ask_leader(dfs).await.is_ok_and(|status| {
-            status.datanodes.iter().any(|status| status.node == node && status.liveness == Liveness::Live)
-        });
-        if heard {
-            return Ok(());
-        }
+    let is_live = |known: &DatanodeStatus| known.node == node && known.liveness == Liveness::Live;
+    while !status::ask_leader(dfs).await.is_ok_and(|status| status.datanodes.iter().any(is_live)) {
         if Instant::now() >= end {
             return Err(Failure::temporary("the new datanode did not register with the leader within 30 s")
                 .hint("check the datanode's log, and the namenodes with `dfs status`"));
         }
         tokio::time::sleep(POLL).await;
     }
+    Ok(())
 }

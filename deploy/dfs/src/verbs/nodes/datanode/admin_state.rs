@@ -1,6 +1,6 @@
 //! Changes a datanode's admin state: decommission, recommission, maintenance, remove.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use dfs_cli::context::Context;
 use dfs_cli::error::{Exit, Failure, Result};
@@ -19,6 +19,7 @@ use serde_json::json;
 use super::{list, withdraw};
 use crate::machines;
 use crate::verbs::monitor::status::{self, admin_state_name};
+use crate::verbs::nodes::progress::Progress;
 
 #[derive(clap::Args, Debug)]
 pub struct Decommission {
@@ -61,8 +62,6 @@ pub struct Remove {
 
 /// How often the command polls the progress.
 const POLL: Duration = Duration::from_secs(1);
-/// The interval between progress lines if the output is not a terminal.
-const REPORT_EVERY: Duration = Duration::from_secs(10);
 
 pub async fn decommission(context: &Context, args: Decommission) -> Result {
     let change = if args.cancel { AdminStateChange::Recommission } else { AdminStateChange::Decommission };
@@ -157,11 +156,7 @@ impl<'a> Ask<'a> {
     }
 
     async fn change(&self, change: AdminStateChange, dry_run: bool) -> Result<AdminStatePlan> {
-        self.print(
-            change,
-            dry_run,
-            self.with_whole_paths(self.dfs.change_admin_state(self.node, change, dry_run).await?).await,
-        )
+        self.print(change, dry_run, self.dfs.change_admin_state(self.node, change, dry_run).await?).await
     }
 
     /// The leader names a file of another metadata group by its path within that group.
@@ -185,13 +180,13 @@ impl<'a> Ask<'a> {
     async fn accept_loss(&self) -> Result<AdminStatePlan> {
         let accepted = self.dfs.accept_loss(Some(self.node)).await?;
         let plan = accepted.removal.clone().ok_or_else(|| Failure::failed("the leader did not report the removal"))?;
-        let printed = self.print(AdminStateChange::Remove, false, self.with_whole_paths(plan).await);
+        let printed = self.print(AdminStateChange::Remove, false, plan).await;
         crate::verbs::monitor::fsck::report_loss(self.context, &accepted);
         printed
     }
 
-    fn print(&self, change: AdminStateChange, dry_run: bool, plan: AdminStatePlan) -> Result<AdminStatePlan> {
-        let out = &self.context.out;
+    async fn print(&self, change: AdminStateChange, dry_run: bool, plan: AdminStatePlan) -> Result<AdminStatePlan> {
+        let (out, plan) = (&self.context.out, self.with_whole_paths(plan).await);
         if out.json {
             out.object(json!({
                 "node": self.node, "name": self.name, "dry_run": dry_run,
@@ -213,7 +208,7 @@ impl<'a> Ask<'a> {
 
     /// Waits until no chunk needs the datanode.
     async fn wait(&self) -> Result {
-        let mut told = None::<Instant>;
+        let mut lines = Progress::default();
         loop {
             let status = match status::ask(&self.dfs).await {
                 Ok(status) => status,
@@ -239,11 +234,7 @@ impl<'a> Ask<'a> {
                             .cause("another command changed its admin state"));
                     }
                 }
-                let every = if self.context.out.stderr_is_terminal { POLL } else { REPORT_EVERY };
-                if told.is_none_or(|told| told.elapsed() >= every) {
-                    self.context.out.note(progress(node, &status, &self.names));
-                    told = Some(Instant::now());
-                }
+                lines.note(&self.context.out, progress(node, &status, &self.names));
             }
             tokio::time::sleep(POLL).await;
         }

@@ -1,6 +1,6 @@
 //! `dfs datanode list`.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use dfs_cli::cluster_status::liveness_name;
 use dfs_cli::context::Context;
@@ -11,8 +11,8 @@ use dfs_cli::text::plural;
 use dfs_cli::totals::Totals;
 use dfs_cli::units;
 use dfs_client::{Dfs, Options};
+use dfs_proto::Timestamp;
 use dfs_proto::msg::admin::{AdminState, DatanodeStatus, Status};
-use dfs_proto::{NodeId, Timestamp};
 use serde_json::json;
 
 use super::admin_state::eta;
@@ -30,7 +30,12 @@ pub async fn run(context: &Context) -> Result {
         return context.out.object(json!({"datanodes": nodes, "removed": removed}));
     }
     context.out.table(&table(&status, &names, now()))?;
-    notes(&status, &names, now()).into_iter().try_for_each(|note| context.out.say(note))
+    let mut notes: Vec<_> = status.datanodes.iter().filter_map(|node| drain_line(node, &names, now())).collect();
+    if !status.removed.is_empty() {
+        let removed: Vec<_> = status.removed.iter().map(|node| names.of(*node)).collect();
+        notes.push(format!("removed: {}", removed.join(", ")));
+    }
+    notes.into_iter().try_for_each(|note| context.out.say(note))
 }
 
 fn table(status: &Status, names: &NodeNames, now: Timestamp) -> Table {
@@ -61,15 +66,6 @@ fn table(status: &Status, names: &NodeNames, now: Timestamp) -> Table {
     table
 }
 
-fn notes(status: &Status, names: &NodeNames, now: Timestamp) -> Vec<String> {
-    let mut lines: Vec<_> = status.datanodes.iter().filter_map(|node| drain_line(node, names, now)).collect();
-    if !status.removed.is_empty() {
-        let removed: Vec<String> = status.removed.iter().map(|node: &NodeId| names.of(*node)).collect();
-        lines.push(format!("removed: {}", removed.join(", ")));
-    }
-    lines
-}
-
 /// The progress of a datanode's decommissioning, or the end of its maintenance.
 pub fn drain_line(node: &DatanodeStatus, names: &NodeNames, now: Timestamp) -> Option<String> {
     let name = names.of(node.node);
@@ -84,10 +80,8 @@ pub fn drain_line(node: &DatanodeStatus, names: &NodeNames, now: Timestamp) -> O
     };
     let left = node.drain?;
     let elapsed = Duration::from_millis(now.as_millis().saturating_sub(since.as_millis()).max(0) as u64);
-    let rest = match eta(elapsed, bytes, &left) {
-        Some(rest) => format!(", about {} left", units::duration(rest)),
-        None => String::new(),
-    };
+    let rest =
+        eta(elapsed, bytes, &left).map_or(String::new(), |rest| format!(", about {} left", units::duration(rest)));
     let open = if left.open > 0 { format!(", {} being written", left.open) } else { String::new() };
     Some(format!(
         "{name}: {} of {} left, {}{open}{rest}",
@@ -98,6 +92,6 @@ pub fn drain_line(node: &DatanodeStatus, names: &NodeNames, now: Timestamp) -> O
 }
 
 pub fn now() -> Timestamp {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let since = dfs_rpc::since_1970();
     Timestamp { secs: since.as_secs() as i64, nanos: since.subsec_nanos() }
 }

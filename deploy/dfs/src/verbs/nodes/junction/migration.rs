@@ -10,8 +10,8 @@ use dfs_cli::output::put_bytes;
 use dfs_cli::path::DfsPath;
 use dfs_cli::remote::Remote;
 use dfs_cli::transfer::progress::LINE_INTERVAL;
-use dfs_cli::{session_records, units};
-use dfs_client::{ErrorKind, Options};
+use dfs_cli::units;
+use dfs_client::ErrorKind;
 use dfs_proto::msg::groups::GroupId;
 use dfs_trees::migration::{self, Event, Migration, Plan, SNAPSHOT};
 use serde_json::json;
@@ -44,16 +44,6 @@ fn parse_destination(text: &str) -> std::result::Result<GroupId, String> {
     match text {
         "0" => Err(format!("this command cannot move a tree to group 0; {}", migration::LEAVING_A_GROUP)),
         _ => super::super::group::parse_number(text),
-    }
-}
-
-/// A pass reads in parallel by itself, and prefetching would read unchanged bytes.
-pub fn options() -> Options {
-    Options {
-        readahead_max_bytes: 0,
-        dirty_max_bytes: 128 << 20,
-        session_folder: session_records::session_folder(),
-        ..Options::default()
     }
 }
 

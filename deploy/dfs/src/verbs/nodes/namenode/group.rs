@@ -10,9 +10,10 @@ use dfs_cli::node_names::{self, NodeNames};
 use dfs_cli::table::Table;
 use dfs_cli::units;
 use dfs_client::{Dfs, Options};
-use dfs_proto::NodeId;
 use dfs_proto::msg::group::{GroupMember, GroupReply, GroupRequest, GroupStatus, MemberRole, NamenodeAddr};
 use dfs_proto::msg::groups::GroupId;
+use dfs_proto::{ErrorKind, NodeId};
+use dfs_rpc::file_lock::FileLock;
 use serde_json::json;
 
 use crate::local::{namenodes, process};
@@ -56,10 +57,8 @@ pub async fn add(context: &Context, name: Option<String>, newcomer: Newcomer) ->
 pub async fn remove(context: &Context, name: &str) -> Result {
     let change = Change::begin(context).await?;
     let node = change.find(name)?;
-    let name = change.name(node);
-    change
-        .finish(context, GroupRequest::Remove { node }, Some(node), format!("{name} was removed from the Raft group"))
-        .await
+    let said = format!("{} was removed from the Raft group", change.name(node));
+    change.finish(context, GroupRequest::Remove { node }, Some(node), said).await
 }
 
 pub async fn replace(context: &Context, old: &str, new: Option<String>, newcomer: Newcomer) -> Result {
@@ -107,7 +106,7 @@ struct Change {
     dfs: Dfs,
     group: GroupStatus,
     /// The locked directory of `dfs up`, if the cluster file belongs to it.
-    local: Option<(Layout, dfs_rpc::file_lock::FileLock)>,
+    local: Option<(FileLock, Layout)>,
 }
 
 impl Change {
@@ -115,7 +114,7 @@ impl Change {
         let config = context.config()?;
         let layout = Layout::of(None, &context.global.cluster)?;
         let local = match layout.up_toml().exists() && layout.exists() {
-            true => Some((layout.lock_folder()?, layout)).map(|(lock, layout)| (layout, lock)),
+            true => Some((layout.lock_folder()?, layout)),
             false => None,
         };
         let dfs = Dfs::connect(&config, Options::default()).await?;
@@ -159,7 +158,7 @@ impl Change {
         let used = number.filter(|node| self.group.used.contains(node));
         found.or(used).ok_or_else(|| {
             let names: Vec<_> = self.group.members.iter().map(|member| self.name(member.node)).collect();
-            Failure::of(dfs_proto::ErrorKind::NotFound, format!("there is no namenode `{name}`"))
+            Failure::of(ErrorKind::NotFound, format!("there is no namenode `{name}`"))
                 .hint(format!("the namenodes are {}", names.join(", ")))
         })
     }
@@ -169,7 +168,7 @@ impl Change {
             let name = name.ok_or_else(|| Failure::usage("give the new namenode's name before its addresses"))?;
             return Ok(NamenodeAddr { node: NodeId(id), name, addr, raft_addr });
         }
-        let Some((layout, _)) = &self.local else {
+        let Some((_, layout)) = &self.local else {
             return Err(Failure::usage("a namenode can be created here only for a cluster of `dfs up`")
                 .hint("to prepare a machine, run `dfs cluster add --namenode MACHINE`"));
         };
@@ -194,7 +193,7 @@ impl Change {
             _ => None,
         };
         let mut done = self.dfs.change_group(request).await.map_err(explained);
-        if let Some(((layout, _), new)) = self.local.as_ref().zip(new)
+        if let Some(((_, layout), new)) = self.local.as_ref().zip(new)
             && layout.log(Member::namenode(new)).exists()
         {
             done = done.map_err(|failure| process::with_log(failure, layout, Member::namenode(new)));
@@ -213,7 +212,7 @@ impl Change {
         start: Instant,
     ) -> Result {
         let group = self.members_by_now().await?;
-        if let Some((layout, _lock)) = &self.local {
+        if let Some((_, layout)) = &self.local {
             let mut config = load_config(&layout.group_toml(GroupId::of_namenode(self.group.from)))?;
             namenodes::settle(layout, &mut config, &group, touched).await?;
             machines::update_keys(layout, &config)?;
@@ -258,19 +257,11 @@ fn note_members(context: &Context, group: &GroupStatus) -> Result {
 /// Adds a hint to the refusal of a change.
 fn explained(error: dfs_client::Error) -> Failure {
     let hint = match error.kind {
-        dfs_proto::ErrorKind::InvalidArgument => {
-            Some("`dfs namenode list` shows the members and whether they are reachable")
-        }
-        dfs_proto::ErrorKind::Timeout | dfs_proto::ErrorKind::Unavailable => {
-            Some("repeat the command to resume the change")
-        }
-        _ => None,
+        ErrorKind::InvalidArgument => "`dfs namenode list` shows the members and whether they are reachable",
+        ErrorKind::Timeout | ErrorKind::Unavailable => "repeat the command to resume the change",
+        _ => return error.into(),
     };
-    let failure = Failure::from(error);
-    match hint {
-        Some(hint) => failure.hint(hint),
-        None => failure,
-    }
+    Failure::from(error).hint(hint)
 }
 
 fn print(context: &Context, group: &GroupStatus) -> Result {

@@ -6,11 +6,11 @@ use std::sync::atomic::AtomicU64;
 use dfs_cli::context::Context;
 use dfs_cli::error::{Failure, Result};
 use dfs_cli::global::Global;
+use dfs_cli::operands;
 use dfs_cli::path::DfsPath;
 use dfs_cli::remote::Remote;
-use dfs_cli::{operands, session_records};
+use dfs_client::ErrorKind;
 use dfs_client::discovery::cluster_file;
-use dfs_client::{ErrorKind, Options};
 use dfs_trees::mirror::{KEEP_MAX, Mirror, Mode, Record, Role, Site};
 
 #[derive(clap::Args, Debug)]
@@ -86,17 +86,10 @@ impl Pair {
 
 /// Each pass has new sessions, so it inherits neither the caches nor the buffered writes of a failed one.
 pub async fn with_site<T>(context: &Context, path: &DfsPath, work: impl AsyncFnOnce(&Site) -> Result<T>) -> Result<T> {
-    let options = Options {
-        // The mirror reads in parallel by itself, and prefetching would read unchanged bytes.
-        readahead_max_bytes: 0,
-        dirty_max_bytes: 128 << 20,
-        session_folder: session_records::session_folder(),
-        ..Options::default()
-    };
     let work = async |remote: &Remote| {
         // Ends the session of a killed command, and with it the lock.
         remote.dfs.ready().await?;
         work(&Site::open(&remote.dfs, &path.to_bytes()).await?).await
     };
-    Box::pin(context.with_remote_using(options, work)).await
+    Box::pin(context.with_remote_using(super::copy_options(), work)).await
 }
