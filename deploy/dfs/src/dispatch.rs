@@ -7,13 +7,12 @@ use dfs_cli::groups::{Coverage, LIST_DEADLINE, list};
 use dfs_client::api::groups::group_of;
 use dfs_client::{Dfs, Options};
 
-use crate::args;
 use crate::verbs::Verb;
 
 /// `again` parses the command line once more.
 pub async fn run(context: &Context, verb: Verb, again: &dyn Fn() -> Result<Verb>) -> Result {
     let (coverage, brief) = (verb.coverage(), || Options { op_deadline: LIST_DEADLINE, ..Options::default() });
-    let first = Box::pin(verb.run(context, args::command)).await;
+    let first = Box::pin(verb.run(context)).await;
     // A command that has printed a bad verdict continues with the other groups.
     let has_answered = first.is_ok() || first == Err(Failure::silent(Exit::Failed));
     let covers_all = matches!(coverage, Coverage::Each | Coverage::EachWithoutLeader) && !context.is_about_one_tree();
@@ -32,14 +31,10 @@ pub async fn run(context: &Context, verb: Verb, again: &dyn Fn() -> Result<Verb>
         let done = async {
             // Some requests would wait ten minutes for a leader.
             if coverage == Coverage::Each {
-                let dfs = Dfs::connect(
-                    &own.config()?,
-                    Options { op_deadline: cluster_status::DEADLINE, ..Options::default() },
-                )
-                .await?;
-                dfs.leader().await?;
+                let options = Options { op_deadline: cluster_status::DEADLINE, ..Options::default() };
+                Dfs::connect(&own.config()?, options).await?.leader().await?;
             }
-            Box::pin(again()?.run(&own, args::command)).await
+            Box::pin(again()?.run(&own)).await
         };
         let done = done.await.and(own.out.flush());
         own.out.keep_going(&mut tally, done.map_err(|failure| failure.at(format!("group {group}"))))?;

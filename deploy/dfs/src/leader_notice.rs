@@ -6,7 +6,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use dfs_cli::context::Context;
-use dfs_client::{ClusterConfig, Dfs, Options};
+use dfs_client::{Dfs, Options};
 use tokio::time::{sleep, timeout};
 
 /// A command that ends sooner sends no probe.
@@ -22,7 +22,9 @@ const BETWEEN_PROBES: Duration = Duration::from_secs(2);
 pub async fn announce_outages(context: &Context) -> Infallible {
     sleep(FIRST_PROBE).await;
     let dfs = loop {
-        if let Some(dfs) = connect(context.loaded_config()).await {
+        if let Some(config) = context.loaded_config()
+            && let Ok(dfs) = Dfs::connect(config, Options::default()).await
+        {
             break dfs;
         }
         sleep(BETWEEN_PROBES).await;
@@ -41,8 +43,4 @@ pub async fn announce_outages(context: &Context) -> Infallible {
         }
         sleep(BETWEEN_PROBES).await;
     }
-}
-
-async fn connect(config: Option<&ClusterConfig>) -> Option<Dfs> {
-    Dfs::connect(config?, Options::default()).await.ok()
 }

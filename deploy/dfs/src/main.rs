@@ -107,7 +107,7 @@ fn raise_file_limit() {
 /// Runs a command until it ends or is interrupted. Roles handle their own shutdown.
 async fn run(context: &Context, verb: Verb, again: &dyn Fn() -> Result<Verb>) -> Result {
     if verb.is_role() {
-        return verb.run(context, args::command).await;
+        return verb.run(context).await;
     }
     let grace = verb.interrupt_grace();
     let announces = !verb.reports_outages() && !context.out.quiet && !context.out.json;

@@ -199,11 +199,10 @@ impl Verb {
         }
     }
 
-    /// `command` builds the definition of the whole command line, for the verbs that describe it.
-    pub async fn run(self, context: &Context, command: fn() -> clap::Command) -> Result {
+    pub async fn run(self, context: &Context) -> Result {
         match self {
-            Verb::Completion(args) => setup::completion::run(context, args, command()),
-            Verb::Manpages(args) => setup::manpages::run(args, command()),
+            Verb::Completion(args) => setup::completion::run(context, args),
+            Verb::Manpages(args) => setup::manpages::run(args),
             Verb::Up(args) => setup::up::run(context, args).await,
             Verb::Down(args) => setup::down::run(context, args).await,
             Verb::Cluster(args) => setup::cluster::run(context, args).await,

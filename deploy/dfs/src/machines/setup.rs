@@ -2,13 +2,13 @@
 //! get the same.
 
 use std::fs;
-use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use dfs_cli::error::{Failure, Result};
 use dfs_cli::layout::Layout;
-use dfs_rpc::config_file;
 use serde::{Deserialize, Serialize};
+
+use crate::durable;
 
 const HOME: &str = "/var/lib/dfs";
 const PROGRAM: &str = "/usr/local/bin/dfs";
@@ -61,12 +61,8 @@ impl Setup {
     /// For machines that come later.
     pub fn of(layout: &Layout, wishes: &Wishes) -> Result<Setup> {
         let path = layout.setup_toml();
-        let text = match config_file::read(&path) {
-            Ok(text) => text,
-            // The cluster is older than this file.
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Setup::new(wishes)),
-            Err(error) => return Err(Failure::local(&path, &error)),
-        };
+        // The cluster may be older than this file.
+        let Some(text) = durable::read(&path)? else { return Ok(Setup::new(wishes)) };
         let setup: Setup = toml::from_str(&text).map_err(|error| {
             Failure::usage(format!("cannot read {}", path.display()))
                 .cause(error.message().to_owned())

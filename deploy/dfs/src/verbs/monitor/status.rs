@@ -307,10 +307,7 @@ pub fn datanode_object(node: &DatanodeStatus, names: &NodeNames) -> Value {
         "silent_ms": node.silent_ms, "replicas": node.replicas, "digest_agrees": node.digest_agrees,
         "skew_ms": node.skew_ms, "scrub": scrub, "slow": node.slow, "rack": node.rack,
         "pace": { "syncs": node.sync_latency.syncs, "sync_ms": node.sync_latency.sync_ms },
-        "volumes": node.volumes.iter().map(|volume| json!({
-            "path": volume.path, "total_bytes": volume.total_bytes, "free_bytes": volume.free_bytes,
-            "chunks": volume.chunks, "failed": volume.failed, "draining": volume.draining,
-        })).collect::<Vec<_>>(),
+        "volumes": node.volumes,
     })
 }
 

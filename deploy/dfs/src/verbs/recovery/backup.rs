@@ -14,7 +14,7 @@ use dfs_cli::table::Table;
 use dfs_cli::text::{escape, plural};
 use dfs_cli::{role, units};
 use dfs_client::{Dfs, Options};
-use dfs_namenode::backup::BackupError;
+use dfs_namenode::backup::{BackupError, Restored};
 use dfs_proto::msg::backup::BackupManifest;
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::{ErrorKind, NodeId};
@@ -51,21 +51,9 @@ enum Task {
     /// List the backups that pin chunks, and the space that they hold
     List,
     /// Verify the checksums of a backup; needs no running cluster
-    Verify {
-        /// Backup file, or a directory whose newest backup to use
-        #[arg(value_name = "BACKUP")]
-        backup: PathBuf,
-        #[command(flatten)]
-        key: KeyFile,
-    },
+    Verify(BackupFile),
     /// Write a backup unencrypted to standard output, for `dfs backup restore -` on a machine without its key
-    Decrypt {
-        /// Backup file, or a directory whose newest backup to use
-        #[arg(value_name = "BACKUP")]
-        backup: PathBuf,
-        #[command(flatten)]
-        key: KeyFile,
-    },
+    Decrypt(BackupFile),
     /// Unpin the chunks of backups, which can then no longer be restored; their files are not deleted
     Remove {
         /// Names of the backups as `dfs backup list` shows them, or their files
@@ -93,6 +81,15 @@ their data directories must be empty. If one namenode still has its disk, use
     Full(Box<full::Args>),
 }
 
+#[derive(clap::Args, Debug)]
+struct BackupFile {
+    /// Backup file, or a directory whose newest backup to use
+    #[arg(value_name = "BACKUP")]
+    backup: PathBuf,
+    #[command(flatten)]
+    key: KeyFile,
+}
+
 impl Args {
     pub fn covers_each_group(&self) -> bool {
         matches!(self.task, Task::List)
@@ -103,8 +100,10 @@ pub async fn run(context: &Context, args: Args) -> Result {
     match args.task {
         Task::Create(args) => create::run(context, &args).await,
         Task::List => list(context).await,
-        Task::Verify { backup, key } => verify(context, &Keyring::new(context, &key)?, &backup).await,
-        Task::Decrypt { backup, key } => decrypt(&Keyring::new(context, &key)?, &files::choose(&backup)?).await,
+        Task::Verify(BackupFile { backup, key }) => verify(context, &Keyring::new(context, &key)?, &backup).await,
+        Task::Decrypt(BackupFile { backup, key }) => {
+            decrypt(&Keyring::new(context, &key)?, &files::choose(&backup)?).await
+        }
         Task::Remove { names } => remove(context, &names).await,
         Task::Restore { backup, config, alone, key } => {
             let keyring = Keyring::new(context, &key)?.around(&config);
@@ -240,7 +239,8 @@ async fn restore(context: &Context, keyring: &Keyring, path: &Path, config_path:
         let text = format!("the backup belongs to metadata group {group}, but {} belongs to group {own}", config.name);
         return Err(Failure::failed(text).hint("group 0's backups are in DIR, and those of group N in DIR/groupN"));
     }
-    let (manifest, others) = restore_stream(keyring.decrypt(open_file(path)?, path)?, path, config_path, alone).await?;
+    let Restored { manifest, others, .. } =
+        restore_stream(keyring.decrypt(open_file(path)?, path)?, path, config_path, alone).await?;
     if context.out.json {
         let mut object = object(path, &manifest);
         (object["namenode"], object["other_namenodes"]) = (json!(config.name), json!(others));
@@ -250,20 +250,16 @@ async fn restore(context: &Context, keyring: &Keyring, path: &Path, config_path:
     explain_start(context, &config.name, &others)
 }
 
-/// Also returns the names of the other namenodes. `path` names the backup in errors.
+/// `path` names the backup in errors.
 pub async fn restore_stream(
     input: impl Read + Send + 'static,
     path: &Path,
     config_path: &Path,
     alone: bool,
-) -> Result<(BackupManifest, Vec<String>)> {
+) -> Result<Restored> {
     let config = dfs_namenode::Config::load(config_path).map_err(|error| role::bad_config(config_path, &error))?;
     let node = config.clone();
-    let restored = blocking(move || {
-        dfs_namenode::backup::restore(&node, input, alone, None, None)
-            .map(|restored| (restored.manifest, restored.others))
-    })
-    .await?;
+    let restored = blocking(move || dfs_namenode::backup::restore(&node, input, alone, None, None)).await?;
     // Also after a failure: the namenode must be able to use what root has created.
     service::inherit_owner(config_path, &config.data_dir)?;
     restored.map_err(|error| match error.downcast_ref() {

@@ -1,4 +1,3 @@
-use clap::Command;
 use clap_complete::Shell;
 use dfs_cli::context::Context;
 use dfs_cli::error::Result;
@@ -15,9 +14,9 @@ pub struct Args {
     shell: Shell,
 }
 
-pub fn run(context: &Context, args: Args, mut command: Command) -> Result {
+pub fn run(context: &Context, args: Args) -> Result {
     // The generator panics if a write fails, as it does on a closed pipe.
     let mut script = Vec::new();
-    clap_complete::generate(args.shell, &mut command, "dfs", &mut script);
+    clap_complete::generate(args.shell, &mut crate::args::command(), "dfs", &mut script);
     context.out.bytes(&script)
 }

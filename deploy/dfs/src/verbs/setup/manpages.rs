@@ -12,9 +12,9 @@ pub struct Args {
     dir: PathBuf,
 }
 
-pub fn run(args: Args, command: Command) -> Result {
+pub fn run(args: Args) -> Result {
     fs::create_dir_all(&args.dir).map_err(|error| Failure::local(&args.dir, &error))?;
-    let mut command = command.disable_help_subcommand(true);
+    let mut command = crate::args::command().disable_help_subcommand(true);
     command.build();
     write_pages(&command, &args.dir)
 }
@@ -44,7 +44,7 @@ mod tests {
     #[test]
     fn every_visible_command_gets_a_page_with_its_examples() {
         let dir = tempfile::tempdir().unwrap();
-        run(Args { dir: dir.path().join("man1") }, crate::args::command()).unwrap();
+        run(Args { dir: dir.path().join("man1") }).unwrap();
         let page = |name: &str| fs::read_to_string(dir.path().join("man1").join(name));
         assert!(page("dfs.1").unwrap().contains("dfs\\-up(1)"));
         assert!(page("dfs-up.1").unwrap().contains("dfs up \\-\\-mount ./mnt"));

@@ -115,6 +115,11 @@ pub fn with_authority(context: &Context) -> Result<(Layout, ClusterConfig)> {
     Ok((layout, config))
 }
 
+/// The ID of the key in a cluster file.
+pub fn own_key(config: &ClusterConfig) -> Result<NodeId> {
+    Ok(dfs_rpc::Tls::load(&config.tls).map_err(|error| Failure::usage(error.to_string()))?.identity().id)
+}
+
 /// The authority, which signs for the time given on the command line, if any.
 pub fn authority(context: &Context, layout: &Layout, expires: Option<&TypedDuration>) -> Result<Authority> {
     let authority = Authority::load(&layout.pki())?;
@@ -191,7 +196,8 @@ impl Access {
             None => record(context, config, info).await?,
         }
         if self.with_history {
-            open_history(config, info.id).await?;
+            ask_leader(&Dfs::connect(config, Options::default()).await?, MetaRequest::OpenHistory { key: info.id })
+                .await?;
         }
         Ok(groups)
     }
@@ -225,12 +231,6 @@ async fn scope(config: &ClusterConfig, args: &Access) -> Result<Scope> {
         subtree = Some(attr.inode).filter(|inode| *inode != InodeId::ROOT);
     }
     Ok(Scope { read_only: args.read_only, subtree, users })
-}
-
-async fn open_history(config: &ClusterConfig, key: NodeId) -> Result {
-    let dfs = Dfs::connect(config, Options::default()).await?;
-    ask_leader(&dfs, MetaRequest::OpenHistory { key }).await?;
-    Ok(())
 }
 
 /// Records a key for one user, with that user's supplementary groups.
@@ -403,8 +403,7 @@ pub async fn revoke(context: &Context, args: Revoke) -> Result {
             ));
         }
     };
-    let own = dfs_rpc::Tls::load(&config.tls).map_err(|error| Failure::usage(error.to_string()))?.identity();
-    if own.id == client {
+    if own_key(&config)? == client {
         return Err(Failure::usage("cannot revoke the key that this command is using").hint(
             "create another administrator's key with `dfs cluster key --admin NAME`, and revoke this one with it",
         ));

@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use self::outcome::Outcome;
 use self::source::{Part, Source};
+use super::keys::own_key;
 use crate::backup_file::keyring::{KeyFile, Keyring};
 use crate::invitation::holders::{self, Holder};
 use crate::invitation::messages::{Files, Restore};
@@ -191,10 +192,6 @@ pub async fn run(context: &Context, args: Args) -> Result {
     }
     let names = NodeNames::new(&first);
     outcomes.iter().try_for_each(|outcome| outcome.require_data(&names, args.identity.is_some()))
-}
-
-fn own_key(config: &ClusterConfig) -> Result<NodeId> {
-    Ok(dfs_rpc::Tls::load(&config.tls).map_err(|error| Failure::usage(error.to_string()))?.identity().id)
 }
 
 async fn ask_safe_mode(config: &ClusterConfig) -> Result<Option<SafeMode>> {
