@@ -231,11 +231,11 @@ fn count_chunk(
 }
 
 fn each_inode(view: &dyn View, visit: &mut dyn FnMut(InodeId, InodeRow) -> Result<(), Fault>) -> Result<(), Fault> {
-    rows::try_scan_all::<InodeRow>(view, &mut |key, row| visit(InodeId(rows::key_number::<InodeRow>(key, 0)?), row))
+    rows::for_each(view, &[], InodeId, visit)
 }
 
 fn each_chunk(view: &dyn View, visit: &mut dyn FnMut(ChunkId, ChunkRow) -> Result<(), Fault>) -> Result<(), Fault> {
-    rows::try_scan_all::<ChunkRow>(view, &mut |key, row| visit(ChunkId(rows::key_number::<ChunkRow>(key, 0)?), row))
+    rows::for_each(view, &[], ChunkId, visit)
 }
 
 /// The problems found so far.

@@ -104,27 +104,20 @@ impl<'v> SnapshotView<'v> {
 
         let (from, to) = (PreImageRow::key(table, start, SnapshotId(0)), next.as_deref().unwrap_or(end));
         let to = PreImageRow::key(table, to, SnapshotId(0));
-        let (mut known, mut added, mut wrong) = (None, 0, None);
-        self.view.scan(Table::PreImages, from.bytes(), to.bytes(), &mut |key, row| {
-            let parts = PreImageRow::parts(key).and_then(|parts| Ok((parts, rows::decode::<PreImageRow>(key, row)?)));
-            let ((key, snapshot), PreImageRow(row)) = match parts {
-                Ok(parts) => parts,
-                Err(damage) => {
-                    wrong = Some(damage);
-                    return false;
-                }
-            };
+        let (mut known, mut added) = (None, 0);
+        rows::scan(self.view, from.bytes(), to.bytes(), |key, PreImageRow(row)| {
+            let (key, snapshot) = PreImageRow::parts(key)?;
             if !self.look() {
-                return false;
+                return Ok(false);
             }
             // Pre-images for earlier snapshots are too old. The first one from this snapshot on has the row's value at
             // that time.
             if snapshot < self.snapshot || known.as_deref() == Some(key) {
-                return true;
+                return Ok(true);
             }
             if added == len {
                 next = Some(key.to_vec());
-                return false;
+                return Ok(false);
             }
             known = Some(key.to_vec());
             match row {
@@ -134,12 +127,12 @@ impl<'v> SnapshotView<'v> {
                 }
                 None => drop(found.remove(key)),
             }
-            true
+            Ok(true)
         })?;
         if let Some(next) = &next {
             found.split_off(next);
         }
-        wrong.map_or(Ok((found, next)), Err)
+        Ok((found, next))
     }
 }
 
@@ -277,23 +270,12 @@ pub(crate) struct Named {
 impl Named {
     pub fn of(view: &dyn View, inode: InodeId) -> Result<Named, Fault> {
         let key = InodeRow::key(inode);
-        let end = PreImageRow::key(Table::Inodes, key.bytes(), SnapshotId(u64::MAX));
-        let (mut then, mut wrong) = (Vec::new(), None);
-        view.scan(
-            Table::PreImages,
-            PreImageRow::key(Table::Inodes, key.bytes(), SnapshotId(0)).bytes(),
-            end.bytes(),
-            &mut |key, row| {
-                let was = rows::decode::<PreImageRow>(key, row);
-                let named = was.and_then(|PreImageRow(row)| row.map_or(Ok(false), |row| is_named(key, &row)));
-                match PreImageRow::parts(key).and_then(|(_, snapshot)| Ok((snapshot, named?))) {
-                    Ok(part) => then.push(part),
-                    Err(damage) => wrong = Some(damage),
-                }
-                wrong.is_none()
-            },
-        )?;
-        wrong.map_or(Ok(()), Err)?;
+        let [start, end] = [0, u64::MAX].map(|number| PreImageRow::key(Table::Inodes, key.bytes(), SnapshotId(number)));
+        let mut then = Vec::new();
+        rows::scan(view, start.bytes(), end.bytes(), |key, PreImageRow(row)| {
+            then.push((PreImageRow::parts(key)?.1, row.map_or(Ok(false), |row| is_named(key, &row))?));
+            Ok(true)
+        })?;
         Ok(Named { then, now: rows::inode(view, inode)?.is_some_and(|row| row.nlink > 0) })
     }
 

@@ -135,7 +135,7 @@ use dfs_proto::codec;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::state::view::{Fault, Table, View};
+use crate::state::view::{Fault, Table, View, try_scan};
 use declare::row;
 
 pub use admin_states::{AdminStateRow, admin_state, admin_states};
@@ -160,11 +160,11 @@ pub use cluster::{
 };
 pub use compactions::{CompactionRow, compaction, compactions};
 pub use delegations::{DelegationRow, SessionDelegationRow, delegation, delegations, session_delegations};
+pub(crate) use domains::all_lifecycles;
 pub use domains::{
     Charge, DomainRow, DueRow, LifecycleRow, MemberRow, Overdraft, QuotaDomainsRow, WalkRow, domain, domains_from,
     member, quota_domains, reviews_from, walks_from,
 };
-pub(crate) use domains::{all_lifecycles, all_members};
 pub(crate) use files::list_valid_names;
 pub use files::{
     Content, DentryRow, DirIndexRow, ExtentRow, FIRST_COOKIE, FileSpan, InodeRow, all_entries, dentry, extents_back,
@@ -234,50 +234,92 @@ pub fn get<R: Row>(view: &dyn View, key: &Key<R>) -> Result<Option<R>, Fault> {
     }
 }
 
-/// Visits the rows with `start <= key < end` in order, with their keys' bytes, until `visit` returns false.
-fn scan<R: Row>(
+/// Visits the rows with `start <= key < end` in order, with their keys' bytes, until `visit` returns false or fails.
+pub(crate) fn scan<R: Row>(
     view: &dyn View,
     start: &[u8],
     end: &[u8],
-    visit: &mut dyn FnMut(&[u8], R) -> bool,
+    mut visit: impl FnMut(&[u8], R) -> Result<bool, Fault>,
 ) -> Result<(), Fault> {
-    let mut fault = None;
-    view.scan(R::TABLE, start, end, &mut |key, bytes| match decode::<R>(key, bytes) {
-        Ok(row) => visit(key, row),
-        Err(damage) => {
-            fault = Some(damage);
-            false
-        }
-    })?;
-    fault.map_or(Ok(()), Err)
+    try_scan(view, R::TABLE, start, end, |key, bytes| visit(key, decode(key, bytes)?))
 }
 
 /// `scan` over every key that begins with `prefix`; an empty prefix means the whole table.
-fn scan_prefix<R: Row>(view: &dyn View, prefix: &[u8], visit: &mut dyn FnMut(&[u8], R) -> bool) -> Result<(), Fault> {
+fn scan_prefix<R: Row>(
+    view: &dyn View,
+    prefix: &[u8],
+    visit: impl FnMut(&[u8], R) -> Result<bool, Fault>,
+) -> Result<(), Fault> {
     scan(view, prefix, &prefix_end(prefix), visit)
 }
 
-/// Collects the rows whose keys begin with `prefix`. `item` gets each row with the number that follows the prefix in its key.
-/// The scan stops after `limit` rows; a limit of 0 acts as 1.
+/// Collects what `item` makes of the first `limit` rows with `start <= key < end`.
+fn collect_range<R: Row, T>(
+    view: &dyn View,
+    start: &[u8],
+    end: &[u8],
+    limit: usize,
+    item: impl Fn(&[u8], R) -> Result<T, Fault>,
+) -> Result<Vec<T>, Fault> {
+    let mut found = Vec::new();
+    if limit > 0 {
+        scan(view, start, end, |key, row| {
+            found.push(item(key, row)?);
+            Ok(found.len() < limit)
+        })?;
+    }
+    Ok(found)
+}
+
+/// Collects the first `limit` rows whose keys begin with `prefix`. `item` gets each row with the number that follows the
+/// prefix in its key.
 fn collect_rows<R: Row, T, C: FromIterator<T>>(
     view: &dyn View,
     prefix: &[u8],
     limit: usize,
     item: impl Fn(u64, R) -> T,
 ) -> Result<C, Fault> {
-    let mut found = Vec::new();
-    scan_prefix::<R>(view, prefix, &mut |key, row| {
-        found.push(number_at(R::TABLE, key, prefix.len()).map(|number| item(number, row)));
-        found.len() < limit
+    let numbered = |key: &[u8], row: R| Ok(item(key_number::<R>(key, prefix.len())?, row));
+    collect_range(view, prefix, &prefix_end(prefix), limit, numbered).map(C::from_iter)
+}
+
+/// As [`collect_rows`], from the number `first` on.
+fn collect_from<R: Row, T>(
+    view: &dyn View,
+    prefix: &[u8],
+    first: u64,
+    limit: usize,
+    item: impl Fn(u64, R) -> T,
+) -> Result<Vec<T>, Fault> {
+    let numbered = |key: &[u8], row: R| Ok(item(key_number::<R>(key, prefix.len())?, row));
+    collect_range(view, &[prefix, &first.to_be_bytes()].concat(), &prefix_end(prefix), limit, numbered)
+}
+
+/// Visits the rows whose keys begin with `prefix`, each with the ID that follows the prefix, until `visit` fails.
+pub(crate) fn for_each<I, R: Row>(
+    view: &dyn View,
+    prefix: &[u8],
+    id: fn(u64) -> I,
+    mut visit: impl FnMut(I, R) -> Result<(), Fault>,
+) -> Result<(), Fault> {
+    try_scan_prefix(view, prefix, &mut |key, row| visit(id(key_number::<R>(key, prefix.len())?), row))
+}
+
+/// The number of rows whose keys begin with `prefix`.
+fn count<R: Row>(view: &dyn View, prefix: &[u8]) -> Result<u64, Fault> {
+    let mut count = 0;
+    scan_prefix::<R>(view, prefix, |_, _| {
+        count += 1;
+        Ok(true)
     })?;
-    found.into_iter().collect()
+    Ok(count)
 }
 
 /// Visits a whole table, with the keys' bytes. Only checks need this; other code reads specific ranges.
 pub(crate) fn scan_all<R: Row>(view: &dyn View, visit: &mut dyn FnMut(&[u8], R)) -> Result<(), Fault> {
-    scan_prefix::<R>(view, &[], &mut |key, row| {
+    scan_prefix(view, &[], |key, row| {
         visit(key, row);
-        true
+        Ok(true)
     })
 }
 
@@ -288,12 +330,7 @@ pub(crate) fn try_scan_all<R: Row>(view: &dyn View, visit: &mut TryVisit<'_, R>)
 
 /// Visits the rows whose keys begin with `prefix`, until `visit` fails. `visit` may read other rows.
 pub fn try_scan_prefix<R: Row>(view: &dyn View, prefix: &[u8], visit: &mut TryVisit<'_, R>) -> Result<(), Fault> {
-    let mut outcome = Ok(());
-    scan_prefix::<R>(view, prefix, &mut |key, row| {
-        outcome = visit(key, row);
-        outcome.is_ok()
-    })?;
-    outcome
+    scan_prefix(view, prefix, |key, row| visit(key, row).map(|()| true))
 }
 
 pub(crate) type TryVisit<'a, R> = dyn FnMut(&[u8], R) -> Result<(), Fault> + 'a;
@@ -343,18 +380,6 @@ fn number_at(table: Table, key: &[u8], at: usize) -> Result<u64, Fault> {
 /// The inode to which a row belongs, for a table of the directory tree.
 pub(crate) fn owner(table: Table, key: &[u8]) -> Result<dfs_proto::InodeId, Fault> {
     number_at(table, key, 0).map(dfs_proto::InodeId)
-}
-
-/// The numbers at byte `at` of the keys that `scan` visits, at most `limit`.
-fn numbers<R: Row>(view: &dyn View, prefix: &[u8], at: usize, limit: usize) -> Result<Vec<u64>, Fault> {
-    let mut found = Vec::new();
-    if limit > 0 {
-        scan_prefix::<R>(view, prefix, &mut |key, _| {
-            found.push(number_at(R::TABLE, key, at));
-            found.len() < limit
-        })?;
-    }
-    found.into_iter().collect()
 }
 
 #[cfg(test)]

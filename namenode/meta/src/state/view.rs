@@ -218,6 +218,22 @@ pub trait View {
     ) -> Result<(), Fault>;
 }
 
+/// As [`View::scan`], with a `visit` that can fail. The scan ends at the first failure.
+pub(crate) fn try_scan(
+    view: &dyn View,
+    table: Table,
+    start: &[u8],
+    end: &[u8],
+    mut visit: impl FnMut(&[u8], &[u8]) -> Result<bool, Fault>,
+) -> Result<(), Fault> {
+    let mut outcome = Ok(true);
+    view.scan(table, start, end, &mut |key, value| {
+        outcome = visit(key, value);
+        matches!(outcome, Ok(true))
+    })?;
+    outcome.map(drop)
+}
+
 /// One row written (`Some`) or deleted (`None`).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Change {

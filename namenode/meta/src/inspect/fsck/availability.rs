@@ -127,8 +127,7 @@ fn check_lost_end(view: &dyn View, chunk: ChunkId, found: &mut Findings) -> Resu
         let text = format!("the end of chunk {chunk} is lost; snapshots may have lost data");
         found.chunk(ProblemKind::Lost, chunk, None, text);
     }
-    rows::try_scan_prefix::<ChunkFileRow>(view, &chunk.0.to_be_bytes(), &mut |key, _| {
-        let inode = InodeId(rows::key_number::<ChunkFileRow>(key, 8)?);
+    rows::for_each(view, &chunk.0.to_be_bytes(), InodeId, |inode, _: ChunkFileRow| {
         if !found.covers(Some(inode), Some(chunk)) {
             return Ok(());
         }

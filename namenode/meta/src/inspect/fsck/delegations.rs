@@ -8,8 +8,7 @@ use crate::state::rows::{self, DelegationRow, SessionDelegationRow};
 use crate::state::view::{Fault, View};
 
 pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> {
-    rows::try_scan_all::<DelegationRow>(view, &mut |key, DelegationRow(session)| {
-        let inode = InodeId(rows::key_number::<DelegationRow>(key, 0)?);
+    rows::for_each(view, &[], InodeId, |inode, DelegationRow(session)| {
         let problem = match rows::inode(view, inode)? {
             None => "does not exist",
             Some(row) if row.is_directory() && row.delegated_to() != Some(session) => "is not private to it",

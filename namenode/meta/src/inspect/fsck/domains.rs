@@ -13,7 +13,9 @@ use crate::state::view::{Fault, View};
 pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> {
     let Some(domains_row) = rows::quota_domains(view)? else { return Ok(()) };
     if found.is_partial() {
-        rows::all_members(view, &mut |inode, member| check_member(view, inode, &member, found).map(drop))?;
+        rows::for_each(view, &[], InodeId, |inode, member: MemberRow| {
+            check_member(view, inode, &member, found).map(drop)
+        })?;
         return check_entries(view, domains_row.walks, found);
     }
     let mut domains: BTreeMap<InodeId, (DomainRow, Charge)> = BTreeMap::new();
@@ -50,14 +52,11 @@ pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> 
 }
 
 fn check_entries(view: &dyn View, walks: u64, found: &mut Findings) -> Result<(), Fault> {
-    let mut outcome = Ok(());
     let checks_nesting = walks == 0 && rows::removals(view)?.is_empty();
     let trash = rows::trash(view)?.and_then(|row| row.directory);
-    rows::all_entries(view, &mut |parent, entry| {
-        outcome = check_entry(view, (parent, &entry), trash, checks_nesting, found);
-        outcome.is_ok()
-    })?;
-    outcome
+    rows::for_each(view, &[], InodeId, |parent, entry: DirIndexRow| {
+        check_entry(view, (parent, &entry), trash, checks_nesting, found)
+    })
 }
 
 /// Returns what the inode should be charged, if it exists.
@@ -84,7 +83,7 @@ fn recount(
     found: &mut Findings,
 ) -> Result<u64, Fault> {
     let mut walks = 0u64;
-    rows::all_members(view, &mut |inode, member| {
+    rows::for_each(view, &[], InodeId, |inode, member: MemberRow| {
         let charge = check_member(view, inode, &member, found)?;
         walks += u64::from(member.walk.is_some());
         let mut next = member.domain;

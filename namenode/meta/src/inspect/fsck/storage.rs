@@ -227,8 +227,7 @@ fn check_chunk(
 
 /// Rows that mark a chunk as retained, as truncated or as the target of a compaction.
 fn check_marks(view: &dyn View, found: &mut Findings) -> Result<(), Fault> {
-    rows::try_scan_all::<RetainedRow>(view, &mut |key, _| {
-        let chunk = ChunkId(rows::key_number::<RetainedRow>(key, 0)?);
+    rows::for_each(view, &[], ChunkId, |chunk, _: RetainedRow| {
         let has_spare = stripes::has_spare(view, chunk)?;
         if !rows::chunk(view, chunk)?.is_some_and(|row| row.is_sealed() && (row.live_bytes == 0 || has_spare)) {
             found.broken_chunk(chunk, format!("chunk {chunk} is retained for backups, but is missing or in use"));
@@ -236,16 +235,14 @@ fn check_marks(view: &dyn View, found: &mut Findings) -> Result<(), Fault> {
         Ok(())
     })?;
     if !found.is_partial() {
-        rows::try_scan_prefix::<DecodingRow>(view, &DecodingRow::PREFIX, &mut |key, _| {
-            let chunk = ChunkId(rows::key_number::<DecodingRow>(key, 1)?);
+        rows::for_each(view, &DecodingRow::PREFIX, ChunkId, |chunk, _: DecodingRow| {
             if rows::get(view, &RetainedRow::key(chunk))?.is_none() {
                 found.broken_chunk(chunk, format!("chunk {chunk} serves the stripe of a backup, but is not retained"));
             }
             Ok(())
         })?;
     }
-    rows::try_scan_all::<LostEndRow>(view, &mut |key, LostEndRow { lost }| {
-        let chunk = ChunkId(rows::key_number::<LostEndRow>(key, 0)?);
+    rows::for_each(view, &[], ChunkId, |chunk, LostEndRow { lost }| {
         let row = rows::chunk(view, chunk)?.filter(ChunkRow::is_sealed);
         let fits = |row: &ChunkRow| row.len.checked_add(lost).is_some_and(|end| end <= CHUNK_MAX);
         if lost == 0 || !row.as_ref().is_some_and(fits) {
@@ -253,8 +250,7 @@ fn check_marks(view: &dyn View, found: &mut Findings) -> Result<(), Fault> {
         }
         Ok(())
     })?;
-    rows::try_scan_all::<CompactionRow>(view, &mut |key, compaction| {
-        let chunk = ChunkId(rows::key_number::<CompactionRow>(key, 0)?);
+    rows::for_each(view, &[], ChunkId, |chunk, compaction: CompactionRow| {
         let wrong = match rows::chunk(view, chunk)? {
             None => "does not exist".to_string(),
             Some(row) if row.state == ChunkState::Compacting && u64::from(row.len) != compaction.bytes() => {

@@ -45,8 +45,7 @@ pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> 
 }
 
 fn check_codings(view: &dyn View, counts: &mut StripeCounts, found: &mut Findings) -> Result<(), Fault> {
-    rows::try_scan_all::<CodingRow>(view, &mut |key, coding| {
-        let chunk = ChunkId(rows::key_number::<CodingRow>(key, 0)?);
+    rows::for_each(view, &[], ChunkId, |chunk, coding: CodingRow| {
         if let Some(wrong) = coding_problem(view, chunk, coding, counts)? {
             found.broken_chunk(chunk, format!("erasure-coded chunk {chunk} {wrong}"));
         }

@@ -67,10 +67,8 @@ pub fn snapshot_paths(view: &dyn View, chunks: &[ChunkId]) -> Result<Vec<Option<
     }
     if !wanted.is_empty() {
         let snapshots = rows::snapshots(view)?;
-        rows::try_scan_prefix::<PreImageRow>(view, Table::Extents.pre_image_code().as_slice(), &mut |key,
-                                                                                                     PreImageRow(
-            was,
-        )| {
+        let prefix = Table::Extents.pre_image_code();
+        rows::try_scan_prefix(view, prefix.as_slice(), &mut |key, PreImageRow(was)| {
             let Some(was) = was else { return Ok(()) };
             let ExtentRow { chunk, .. } = rows::decode(key, &was)?;
             if wanted.contains(&chunk)

@@ -98,7 +98,7 @@ pub fn path_of(view: &dyn View, directory: InodeId) -> Result<String, Fault> {
 pub fn largest(view: &dyn View, count: usize) -> Result<Vec<(String, OwnerUsage)>, Fault> {
     let mut all = Vec::new();
     for (directory, _) in counting_directories(view)? {
-        let page = usages(view, (directory, Owner::FIRST), SCANNED_MAX.saturating_sub(all.len()))?;
+        let page = usages(view, (directory, Owner::FIRST), SCANNED_MAX.saturating_sub(all.len()).max(1))?;
         all.extend(page.into_iter().map(|(owner, row)| (Reverse(row.bytes), directory, owner)));
     }
     all.sort_unstable();

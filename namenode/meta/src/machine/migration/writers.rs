@@ -55,8 +55,7 @@ pub fn first(view: &dyn View, top: InodeId, now: Timestamp) -> Result<Option<Str
     }
     let mut files: Vec<_> =
         rows::truncations::truncations(view)?.into_iter().map(|(file, _)| (file, "is being truncated")).collect();
-    rows::try_scan_all::<LeaseRow>(view, &mut |key, _| {
-        let file = InodeId(rows::key_number::<LeaseRow>(key, 0)?);
+    rows::for_each(view, &[], InodeId, |file, _: LeaseRow| {
         let lease = lease::current(view, file, now)?.filter(|lease| !lease.expired);
         files.extend(lease.map(|_| (file, "is being written under a lease")));
         Ok(())

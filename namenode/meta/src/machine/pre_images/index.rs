@@ -10,7 +10,7 @@ use crate::machine::tx::Tx;
 use crate::state::rows::{
     self, IndexedFromRow, InodeRow, PreImageIndexRow, PreImageRow, RemovedSnapshotRow, SnapshotsRow,
 };
-use crate::state::view::{Fault, Table, View};
+use crate::state::view::{Fault, Table, View, try_scan};
 
 /// The group for rows of inodes that had no name in the snapshot that the row was saved for. Only earlier snapshots need
 /// such a row, so every removal examines this group. It is small: these files were open or being reclaimed.
@@ -128,21 +128,19 @@ pub(crate) fn rows_of(
     while limit > 0
         && let Some((group, key)) = next.take().filter(|(group, _)| *group < end)
     {
-        let mut outcome = Ok(());
-        view.scan(Table::PreImageIndex, PreImageIndexRow::key(group, &key).bytes(), end_key.bytes(), &mut |key, _| {
+        let start = PreImageIndexRow::key(group, &key);
+        try_scan(view, Table::PreImageIndex, start.bytes(), end_key.bytes(), |key, _| {
             limit -= 1;
-            outcome = rows::key_number::<PreImageIndexRow>(key, 1).map(|group| {
-                let key = PreImageIndexRow::pre_image_key(key);
-                if key.first() == Some(&code) {
-                    found.push((SnapshotId(group), key.to_vec()));
-                    next = (limit == 0).then(|| (SnapshotId(group), [key, &[0]].concat()));
-                } else {
-                    next = Some((SnapshotId(group + u64::from(key.first() > Some(&code))), vec![code]));
-                }
-            });
-            outcome.is_ok() && next.is_none()
+            let group = rows::key_number::<PreImageIndexRow>(key, 1)?;
+            let key = PreImageIndexRow::pre_image_key(key);
+            if key.first() == Some(&code) {
+                found.push((SnapshotId(group), key.to_vec()));
+                next = (limit == 0).then(|| (SnapshotId(group), [key, &[0]].concat()));
+            } else {
+                next = Some((SnapshotId(group + u64::from(key.first() > Some(&code))), vec![code]));
+            }
+            Ok(next.is_none())
         })?;
-        outcome?;
     }
     Ok((found, next))
 }

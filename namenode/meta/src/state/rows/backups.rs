@@ -4,7 +4,7 @@ use dfs_proto::msg::backup::FULL_BACKUP_MARK;
 use dfs_proto::{ChunkId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, get, number_at, prefix_end, row, scan};
+use super::{Key, Row, collect_from, get, row};
 use crate::state::view::{Fault, Table, View};
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
@@ -79,14 +79,9 @@ pub fn safe_mode(view: &dyn View) -> Result<Option<SafeModeRow>, Fault> {
     get(view, &SafeModeRow::key())
 }
 
-/// At most `limit` retained chunks, from the ID `first` on. `limit` must be positive.
+/// At most `limit` retained chunks, from the ID `first` on.
 pub fn retained_from(view: &dyn View, first: ChunkId, limit: usize) -> Result<Vec<(ChunkId, RetainedRow)>, Fault> {
-    let mut found = Vec::new();
-    scan::<RetainedRow>(view, &first.0.to_be_bytes(), &prefix_end(&[]), &mut |key, row| {
-        found.push(number_at(Table::Retained, key, 0).map(|chunk| (ChunkId(chunk), row)));
-        found.len() < limit
-    })?;
-    found.into_iter().collect()
+    collect_from(view, &[], first.0, limit, |chunk, row| (ChunkId(chunk), row))
 }
 
 /// Marks a retained chunk that was in a stripe which backups may have. Its `RetainedRow` then covers those backups too.

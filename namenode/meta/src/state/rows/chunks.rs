@@ -8,7 +8,7 @@ use dfs_proto::limits::DIGEST_SHARDS;
 use dfs_proto::{ChunkId, Epoch, InodeId, NodeId, SessionId};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, collect_rows, get, number_at, numbers, pair, row, scan_prefix};
+use super::{Key, Row, collect_from, collect_rows, for_each, get, number_at, row, scan_prefix};
 use crate::state::view::{Change, Fault, Table, View};
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -124,18 +124,10 @@ pub fn chunk(view: &dyn View, chunk: ChunkId) -> Result<Option<ChunkRow>, Fault>
 
 /// Visits every chunk in order of ids.
 pub fn chunks(view: &dyn View, visit: &mut dyn FnMut(ChunkId, ChunkRow)) -> Result<(), Fault> {
-    let mut fault = None;
-    scan_prefix::<ChunkRow>(view, &[], &mut |key, row| match number_at(Table::Chunks, key, 0) {
-        Ok(chunk) => {
-            visit(ChunkId(chunk), row);
-            true
-        }
-        Err(damage) => {
-            fault = Some(damage);
-            false
-        }
-    })?;
-    fault.map_or(Ok(()), Err)
+    for_each(view, &[], ChunkId, |chunk, row| {
+        visit(chunk, row);
+        Ok(())
+    })
 }
 
 /// Chunks by id, and the id at which the next page begins.
@@ -143,12 +135,7 @@ pub type ChunkPage = (Vec<(ChunkId, ChunkRow)>, Option<ChunkId>);
 
 /// At most `limit` chunks from the id `first` on.
 pub fn chunks_from(view: &dyn View, first: ChunkId, limit: usize) -> Result<ChunkPage, Fault> {
-    let mut found = Vec::new();
-    super::scan::<ChunkRow>(view, &first.0.to_be_bytes(), &super::prefix_end(&[]), &mut |key, row| {
-        found.push(number_at(Table::Chunks, key, 0).map(|chunk| (ChunkId(chunk), row)));
-        found.len() <= limit
-    })?;
-    let mut found = found.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let mut found = collect_from(view, &[], first.0, limit.saturating_add(1), |chunk, row| (ChunkId(chunk), row))?;
     let next = found.get(limit).map(|(chunk, _)| *chunk);
     found.truncate(limit);
     Ok((found, next))
@@ -156,12 +143,7 @@ pub fn chunks_from(view: &dyn View, first: ChunkId, limit: usize) -> Result<Chun
 
 /// At most `limit` of the files that use a chunk, from the inode `first` on.
 pub fn chunk_files_from(view: &dyn View, chunk: ChunkId, first: InodeId, limit: usize) -> Result<Vec<InodeId>, Fault> {
-    let (mut found, end) = (Vec::new(), super::prefix_end(&chunk.0.to_be_bytes()));
-    super::scan::<ChunkFileRow>(view, &pair(chunk.0, first.0), &end, &mut |key, _| {
-        found.push(number_at(Table::ChunkFiles, key, 8).map(InodeId));
-        found.len() < limit
-    })?;
-    found.into_iter().take(limit).collect()
+    collect_from(view, &chunk.0.to_be_bytes(), first.0, limit, |inode, _: ChunkFileRow| InodeId(inode))
 }
 
 /// The number of committed bytes that were lost from the chunk's end. It is 0 for nearly every chunk.
@@ -176,41 +158,29 @@ pub fn lost_ends(view: &dyn View) -> Result<BTreeMap<ChunkId, u32>, Fault> {
 
 /// Visits the files that use a chunk, each with the bytes that it uses, until `visit` returns false.
 pub fn chunk_files(view: &dyn View, chunk: ChunkId, visit: &mut dyn FnMut(InodeId, u64) -> bool) -> Result<(), Fault> {
-    let mut fault = None;
-    scan_prefix::<ChunkFileRow>(
-        view,
-        &chunk.0.to_be_bytes(),
-        &mut |key, row| match number_at(Table::ChunkFiles, key, 8) {
-            Ok(inode) => visit(InodeId(inode), row.bytes),
-            Err(damage) => {
-                fault = Some(damage);
-                false
-            }
-        },
-    )?;
-    fault.map_or(Ok(()), Err)
+    scan_prefix::<ChunkFileRow>(view, &chunk.0.to_be_bytes(), |key, row| {
+        Ok(visit(InodeId(number_at(Table::ChunkFiles, key, 8)?), row.bytes))
+    })
 }
 
 /// Chunks with a replica on `node`, at most `limit`, by shard and id.
 pub fn node_chunks(view: &dyn View, node: NodeId, limit: usize) -> Result<Vec<ChunkId>, Fault> {
-    let found = numbers::<NodeChunkRow>(view, &node.0.to_be_bytes(), 10, limit)?;
-    Ok(found.into_iter().map(ChunkId).collect())
+    super::node_chunks_from(view, node, None, limit)
 }
 
 /// Chunks of one digest shard with a replica on `node`, by id.
 pub fn node_chunks_of_shard(view: &dyn View, node: NodeId, shard: usize) -> Result<Vec<ChunkId>, Fault> {
-    let found = numbers::<NodeChunkRow>(view, &node_shard(node, shard), 10, usize::MAX)?;
-    Ok(found.into_iter().map(ChunkId).collect())
+    collect_rows(view, &node_shard(node, shard), usize::MAX, |chunk, NodeChunkRow| ChunkId(chunk))
 }
 
 /// The expected digest of the datanode's sealed replicas, for each of the `DIGEST_SHARDS` shards.
 pub fn node_digests(view: &dyn View, node: NodeId) -> Result<Vec<u64>, Fault> {
     let mut digests = vec![0; DIGEST_SHARDS];
-    scan_prefix::<NodeDigestRow>(view, &node.0.to_be_bytes(), &mut |key, row| {
+    scan_prefix::<NodeDigestRow>(view, &node.0.to_be_bytes(), |key, row| {
         if let Some(digest) = digests.get_mut(shard_of_key(key)) {
             *digest = row.digest;
         }
-        true
+        Ok(true)
     })?;
     Ok(digests)
 }
@@ -233,17 +203,12 @@ pub fn datanodes(view: &dyn View) -> Result<Vec<(NodeId, DatanodeRow)>, Fault> {
 
 /// At most `limit` sealed chunks whose number of replicas differs from their target, by ID.
 pub fn attention(view: &dyn View, limit: usize) -> Result<Vec<ChunkId>, Fault> {
-    Ok(numbers::<AttentionRow>(view, &[], 0, limit)?.into_iter().map(ChunkId).collect())
+    collect_rows(view, &[], limit, |chunk, AttentionRow| ChunkId(chunk))
 }
 
 /// As [`attention`], from the id `first` on.
 pub fn attention_from(view: &dyn View, first: ChunkId, limit: usize) -> Result<Vec<ChunkId>, Fault> {
-    let mut found = Vec::new();
-    super::scan::<AttentionRow>(view, &first.0.to_be_bytes(), &super::prefix_end(&[]), &mut |key, _| {
-        found.push(number_at(Table::Attention, key, 0).map(ChunkId));
-        found.len() < limit
-    })?;
-    found.into_iter().take(limit).collect()
+    collect_from(view, &[], first.0, limit, |chunk, AttentionRow| ChunkId(chunk))
 }
 
 fn node_shard(node: NodeId, shard: usize) -> Vec<u8> {

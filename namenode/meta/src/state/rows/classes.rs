@@ -10,7 +10,8 @@ use dfs_proto::{ChunkId, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Key, NodeChunkRow, Row, collect_rows, get, number_at, numbers, prefix_end, row, scan, scan_prefix, setting,
+    Key, NodeChunkRow, Row, collect_from, collect_range, collect_rows, count, for_each, get, number_at, prefix_end,
+    row, scan_prefix, setting,
 };
 use crate::state::view::{Fault, Table, View};
 
@@ -93,22 +94,17 @@ pub fn chunk_class(view: &dyn View, chunk: ChunkId) -> Result<Option<Class>, Fau
 
 /// At most `limit` pending chunks of a class, from the ID `first` on.
 pub fn pending_chunks(view: &dyn View, class: &Class, first: ChunkId, limit: usize) -> Result<Vec<ChunkId>, Fault> {
-    let (mut found, prefix) = (Vec::new(), pending_prefix(class));
-    scan::<PendingRow>(view, PendingRow::key(class, first).bytes(), &prefix_end(&prefix), &mut |key, _| {
-        found.push(number_at(Table::Classes, key, prefix.len()).map(ChunkId));
-        found.len() < limit
-    })?;
-    found.into_iter().take(limit).collect()
+    collect_from(view, &pending_prefix(class), first.0, limit, |chunk, PendingRow| ChunkId(chunk))
 }
 
 /// Every class that a chunk belongs on.
 pub fn class_counts(view: &dyn View) -> Result<BTreeMap<Class, ClassCountRow>, Fault> {
-    let mut found = Vec::new();
-    scan_prefix::<ClassCountRow>(view, &[COUNT], &mut |key, row| {
-        found.push(String::from_utf8_lossy(&key[1..]).parse().map(|class| (class, row)).map_err(Fault));
-        true
+    let mut found = BTreeMap::new();
+    scan_prefix::<ClassCountRow>(view, &[COUNT], |key, row| {
+        found.insert(String::from_utf8_lossy(&key[1..]).parse().map_err(Fault)?, row);
+        Ok(true)
     })?;
-    found.into_iter().collect()
+    Ok(found)
 }
 
 /// The labelled volumes of every datanode that has any.
@@ -118,7 +114,8 @@ pub fn labels(view: &dyn View) -> Result<BTreeMap<NodeId, Vec<VolumeLabel>>, Fau
 
 /// The first datanode that has a `ReviewRow`.
 pub fn node_under_review(view: &dyn View) -> Result<Option<NodeId>, Fault> {
-    Ok(numbers::<ReviewRow>(view, &[REVIEW], 1, 1)?.into_iter().next().map(NodeId))
+    let mut first: Vec<_> = collect_rows(view, &[REVIEW], 1, |node, _: ReviewRow| NodeId(node))?;
+    Ok(first.pop())
 }
 
 /// At most `limit` chunks of a datanode from `first` on, in the order of `Table::NodeChunks`.
@@ -128,13 +125,11 @@ pub(crate) fn node_chunks_from(
     first: Option<ChunkId>,
     limit: usize,
 ) -> Result<Vec<ChunkId>, Fault> {
-    let (mut found, prefix) = (Vec::new(), node.0.to_be_bytes());
+    let prefix = node.0.to_be_bytes();
     let start = first.map_or(prefix.to_vec(), |chunk| NodeChunkRow::key(node, chunk).into_bytes());
-    scan::<NodeChunkRow>(view, &start, &prefix_end(&prefix), &mut |key, _| {
-        found.push(number_at(Table::NodeChunks, key, 10).map(ChunkId));
-        found.len() < limit
-    })?;
-    found.into_iter().collect()
+    collect_range(view, &start, &prefix_end(&prefix), limit, |key, NodeChunkRow| {
+        number_at(Table::NodeChunks, key, 10).map(ChunkId)
+    })
 }
 
 /// Visits every chunk that has a class, and stops at the first fault.
@@ -142,22 +137,12 @@ pub(crate) fn classed_chunks(
     view: &dyn View,
     visit: &mut dyn FnMut(ChunkId, Class) -> Result<(), Fault>,
 ) -> Result<(), Fault> {
-    let mut result = Ok(());
-    scan_prefix::<ClassRow>(view, &[CLASS], &mut |key, ClassRow(class)| {
-        result = number_at(Table::Classes, key, 1).and_then(|chunk| visit(ChunkId(chunk), class));
-        result.is_ok()
-    })?;
-    result
+    for_each(view, &[CLASS], ChunkId, |chunk, ClassRow(class)| visit(chunk, class))
 }
 
 /// Counts the `PendingRow`s of all classes.
 pub(crate) fn pending_rows(view: &dyn View) -> Result<u64, Fault> {
-    let mut count = 0;
-    scan_prefix::<PendingRow>(view, &[PENDING], &mut |_, _| {
-        count += 1;
-        true
-    })?;
-    Ok(count)
+    count::<PendingRow>(view, &[PENDING])
 }
 
 fn pending_prefix(class: &Class) -> Vec<u8> {

@@ -3,7 +3,7 @@
 use dfs_proto::{InodeId, SessionId};
 use serde::{Deserialize, Serialize};
 
-use super::{collect_rows, get, numbers, row};
+use super::{collect_rows, get, row};
 use crate::state::view::{Fault, View};
 
 /// While this row exists, no other session may read or change the inode. Inodes that a session creates in its directories
@@ -30,6 +30,5 @@ pub fn delegations(view: &dyn View, limit: usize) -> Result<Vec<(InodeId, Sessio
 }
 
 pub fn session_delegations(view: &dyn View, session: SessionId) -> Result<Vec<InodeId>, Fault> {
-    let inodes = numbers::<SessionDelegationRow>(view, &session.0.to_be_bytes(), 8, usize::MAX)?;
-    Ok(inodes.into_iter().map(InodeId).collect())
+    collect_rows(view, &session.0.to_be_bytes(), usize::MAX, |inode, SessionDelegationRow| InodeId(inode))
 }

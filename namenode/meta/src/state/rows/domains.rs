@@ -4,7 +4,7 @@ use dfs_proto::msg::policy::{Policy, Quota, Usage};
 use dfs_proto::{ChunkId, InodeId, SessionId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{Row, get, number_at, row, scan};
+use super::{for_each, get, number_at, row, scan};
 use crate::state::view::{Fault, Table, View};
 
 /// The first byte of a key in `Table::Domains`.
@@ -147,27 +147,13 @@ pub fn member(view: &dyn View, inode: InodeId) -> Result<MemberRow, Fault> {
     Ok(get(view, &MemberRow::key(inode))?.unwrap_or_default())
 }
 
-/// Visits rows whose key is `kind` and a number from `first` on, until `visit` returns false.
-fn visit_kind<R: Row>(
-    view: &dyn View,
-    (kind, first): (u8, &[u8]),
-    visit: &mut impl FnMut(&[u8], R) -> Result<bool, Fault>,
-) -> Result<(), Fault> {
-    let mut outcome = Ok(true);
-    scan::<R>(view, &[&[kind][..], first].concat(), &[kind + 1], &mut |key, row| {
-        outcome = visit(key, row);
-        outcome == Ok(true)
-    })?;
-    outcome.map(drop)
-}
-
 /// Visits the domains from `first` on, until `visit` returns false.
 pub fn domains_from(
     view: &dyn View,
     first: InodeId,
     visit: &mut dyn FnMut(InodeId, DomainRow) -> Result<bool, Fault>,
 ) -> Result<(), Fault> {
-    visit_kind::<DomainRow>(view, (DOMAIN, &first.0.to_be_bytes()), &mut |key, row| {
+    scan(view, DomainRow::key(first).bytes(), &[DOMAIN + 1], |key, row| {
         visit(InodeId(number_at(Table::Domains, key, 1)?), row)
     })
 }
@@ -178,7 +164,7 @@ pub fn walks_from(
     first: InodeId,
     visit: &mut dyn FnMut(InodeId) -> Result<bool, Fault>,
 ) -> Result<(), Fault> {
-    visit_kind::<WalkRow>(view, (WALK, &first.0.to_be_bytes()), &mut |key, _| {
+    scan(view, WalkRow::key(first).bytes(), &[WALK + 1], |key, WalkRow| {
         visit(InodeId(number_at(Table::Domains, key, 1)?))
     })
 }
@@ -189,7 +175,7 @@ pub fn reviews_from(
     first_s: u64,
     visit: &mut dyn FnMut(u64, ChunkId) -> Result<bool, Fault>,
 ) -> Result<(), Fault> {
-    visit_kind::<DueRow>(view, (DUE, &first_s.to_be_bytes()), &mut |key, _| {
+    scan(view, &[&[DUE][..], &first_s.to_be_bytes()].concat(), &[DUE + 1], |key, DueRow| {
         visit(number_at(Table::Lifecycle, key, 1)?, ChunkId(number_at(Table::Lifecycle, key, 9)?))
     })
 }
@@ -199,20 +185,5 @@ pub(crate) fn all_lifecycles(
     view: &dyn View,
     visit: &mut dyn FnMut(ChunkId, LifecycleRow) -> Result<(), Fault>,
 ) -> Result<(), Fault> {
-    visit_kind::<LifecycleRow>(view, (CHUNK, &[]), &mut |key, row| {
-        visit(ChunkId(number_at(Table::Lifecycle, key, 1)?), row).map(|()| true)
-    })
-}
-
-/// Visits every `MemberRow`, for `fsck`.
-pub(crate) fn all_members(
-    view: &dyn View,
-    visit: &mut dyn FnMut(InodeId, MemberRow) -> Result<(), Fault>,
-) -> Result<(), Fault> {
-    let mut outcome = Ok(());
-    super::scan_prefix::<MemberRow>(view, &[], &mut |key, row| {
-        outcome = number_at(Table::Members, key, 0).and_then(|inode| visit(InodeId(inode), row));
-        outcome.is_ok()
-    })?;
-    outcome
+    for_each(view, &[CHUNK], ChunkId, visit)
 }

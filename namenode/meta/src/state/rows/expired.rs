@@ -6,8 +6,8 @@ use dfs_proto::msg::meta::LockClaim;
 use dfs_proto::{InodeId, NodeId, SessionId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{number_at, row, try_scan_prefix};
-use crate::state::view::{Fault, Table, View};
+use super::{collect_rows, row};
+use crate::state::view::{Fault, View};
 
 const SESSIONS: &[u8] = b"expired-session/";
 
@@ -36,12 +36,7 @@ pub struct ExpiredSessionRow {
 row!(ExpiredSessionRow in Counters, key(session: SessionId) = [SESSIONS, session]);
 
 pub fn expired_sessions(view: &dyn View) -> Result<Vec<(SessionId, ExpiredSessionRow)>, Fault> {
-    let mut found = Vec::new();
-    try_scan_prefix::<ExpiredSessionRow>(view, SESSIONS, &mut |key, row| {
-        found.push((SessionId(number_at(Table::Counters, key, SESSIONS.len())?), row));
-        Ok(())
-    })?;
-    Ok(found)
+    collect_rows(view, SESSIONS, usize::MAX, |session, row| (SessionId(session), row))
 }
 
 /// The mount of the session in the key can reclaim nothing. The row lasts as long as the session.

@@ -4,7 +4,9 @@ use dfs_proto::xattr::{pack_mode, unpack_mode};
 use dfs_proto::{Attr, ChunkId, Extent, FileKind, InodeId, Name, SessionId, Timestamp, XattrKinds};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{Key, Row, decode, get, number_at, pair, prefix_end, row, scan, scan_prefix};
+use super::{
+    Key, Row, collect_from, collect_range, decode, for_each, get, number_at, pair, prefix_end, row, scan, scan_prefix,
+};
 use crate::state::view::{Fault, Table, View};
 
 /// Lower cookies are reserved for the mount's `.` and `..`.
@@ -273,18 +275,10 @@ pub fn inode(view: &dyn View, inode: InodeId) -> Result<Option<InodeRow>, Fault>
 
 /// Visits every inode in order of ids.
 pub fn inodes(view: &dyn View, visit: &mut dyn FnMut(InodeId, InodeRow)) -> Result<(), Fault> {
-    let mut fault = None;
-    scan_prefix::<InodeRow>(view, &[], &mut |key, row| match number_at(Table::Inodes, key, 0) {
-        Ok(inode) => {
-            visit(InodeId(inode), row);
-            true
-        }
-        Err(damage) => {
-            fault = Some(damage);
-            false
-        }
-    })?;
-    fault.map_or(Ok(()), Err)
+    for_each(view, &[], InodeId, |inode, row| {
+        visit(inode, row);
+        Ok(())
+    })
 }
 
 pub fn dentry(view: &dyn View, parent: InodeId, name: &Name) -> Result<Option<DentryRow>, Fault> {
@@ -293,18 +287,8 @@ pub fn dentry(view: &dyn View, parent: InodeId, name: &Name) -> Result<Option<De
 
 /// Entries of a directory with cookies above `after`, in order, at most `limit`.
 pub fn list_dir(view: &dyn View, parent: InodeId, after: u64, limit: usize) -> Result<Vec<(u64, DirIndexRow)>, Fault> {
-    let mut entries = Vec::new();
-    let Some(start) = after.checked_add(1).filter(|_| limit > 0) else { return Ok(entries) };
-    let end = prefix_end(&parent.0.to_be_bytes());
-    let mut fault = None;
-    scan::<DirIndexRow>(view, &pair(parent.0, start), &end, &mut |key, row| {
-        match number_at(Table::DirIndex, key, 8) {
-            Ok(cookie) => entries.push((cookie, row)),
-            Err(damage) => fault = Some(damage),
-        }
-        fault.is_none() && entries.len() < limit
-    })?;
-    fault.map_or(Ok(entries), Err)
+    let Some(first) = after.checked_add(1) else { return Ok(Vec::new()) };
+    collect_from(view, &parent.0.to_be_bytes(), first, limit, |cookie, row| (cookie, row))
 }
 
 /// Entries of a directory whose names are greater than `after` and begin with `prefix`, in name order, at most `limit`.
@@ -320,16 +304,13 @@ pub fn list_names(
     let parent = parent.0.to_be_bytes();
     let first = [&parent[..], prefix].concat();
     let (end, start) = (prefix_end(&first), first.max([&parent[..], after, &[1]].concat()));
-    let mut found = Vec::new();
-    if limit > 0 && start < end && !prefix.contains(&0) {
-        scan::<DentryRow>(view, &start, &end, &mut |key, row| {
-            let name = Name::new(key.get(parent.len()..).unwrap_or_default());
-            let malformed = |_| Fault(format!("{} key {key:02x?} is malformed", Table::Dentries.name()));
-            found.push(name.map(|name| (name, row)).map_err(malformed));
-            found.len() < limit
-        })?;
+    if start >= end || prefix.contains(&0) {
+        return Ok(Vec::new());
     }
-    found.into_iter().collect()
+    collect_range(view, &start, &end, limit, |key, row| {
+        let malformed = |_| Fault(format!("{} key {key:02x?} is malformed", Table::Dentries.name()));
+        Ok((Name::new(key.get(parent.len()..).unwrap_or_default()).map_err(malformed)?, row))
+    })
 }
 
 /// At most `limit` entries of a directory after the name `after`, for `fsck`: a malformed key is skipped, not a fault.
@@ -340,24 +321,16 @@ pub(crate) fn list_valid_names(
     limit: usize,
 ) -> Result<Vec<(Name, DentryRow)>, Fault> {
     let (parent, mut found) = (parent.0.to_be_bytes(), Vec::new());
-    scan::<DentryRow>(view, &[&parent[..], after, &[0]].concat(), &prefix_end(&parent), &mut |key, row| {
+    scan::<DentryRow>(view, &[&parent[..], after, &[0]].concat(), &prefix_end(&parent), |key, row| {
         found.extend(Name::new(&key[parent.len()..]).ok().map(|name| (name, row)));
-        found.len() < limit
+        Ok(found.len() < limit)
     })?;
     Ok(found)
 }
 
 /// Visits the entries of all directories, each with its directory, until `visit` returns false.
 pub fn all_entries(view: &dyn View, visit: &mut dyn FnMut(InodeId, DirIndexRow) -> bool) -> Result<(), Fault> {
-    let mut fault = None;
-    scan_prefix::<DirIndexRow>(view, &[], &mut |key, row| match number_at(Table::DirIndex, key, 0) {
-        Ok(parent) => visit(InodeId(parent), row),
-        Err(damage) => {
-            fault = Some(damage);
-            false
-        }
-    })?;
-    fault.map_or(Ok(()), Err)
+    scan_prefix(view, &[], |key, row| Ok(visit(InodeId(number_at(Table::DirIndex, key, 0)?), row)))
 }
 
 pub fn has_entries(view: &dyn View, parent: InodeId) -> Result<bool, Fault> {
@@ -388,17 +361,7 @@ pub fn extents_past(
     visit: &mut dyn FnMut(Extent) -> bool,
 ) -> Result<(), Fault> {
     let Some((start, end)) = file.keys_past(offset) else { return Ok(()) };
-    let mut fault = None;
-    scan::<ExtentRow>(view, &start, &end, &mut |key, row| match number_at(Table::Extents, key, 8)
-        .and_then(|end| row.extent(end))
-    {
-        Ok(extent) => visit(extent),
-        Err(damage) => {
-            fault = Some(damage);
-            false
-        }
-    })?;
-    fault.map_or(Ok(()), Err)
+    scan(view, &start, &end, |key, row: ExtentRow| Ok(visit(row.extent(number_at(Table::Extents, key, 8)?)?)))
 }
 
 /// Visits a file's extents that end after `offset`, from the last to the first, until `visit` returns false.
@@ -409,18 +372,13 @@ pub fn extents_back(
     visit: &mut dyn FnMut(Extent) -> bool,
 ) -> Result<(), Fault> {
     let Some((start, end)) = file.keys_past(offset) else { return Ok(()) };
-    let mut fault = None;
+    let mut outcome = Ok(true);
     view.scan_back(Table::Extents, &start, &end, &mut |key, bytes| {
         let row = decode::<ExtentRow>(key, bytes);
-        match row.and_then(|row| row.extent(number_at(Table::Extents, key, 8)?)) {
-            Ok(extent) => visit(extent),
-            Err(damage) => {
-                fault = Some(damage);
-                false
-            }
-        }
+        outcome = row.and_then(|row| row.extent(number_at(Table::Extents, key, 8)?)).map(&mut *visit);
+        matches!(outcome, Ok(true))
     })?;
-    fault.map_or(Ok(()), Err)
+    outcome.map(drop)
 }
 
 /// Extents of a file that overlap or touch the range `[start, end]`, in order.

@@ -4,7 +4,7 @@ use dfs_proto::msg::history::Retention;
 use dfs_proto::{InodeId, Name, NodeId, SessionId, SnapshotId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{InodeRow, Key, Row, XattrRow, number_at, row, scan, try_scan_prefix};
+use super::{InodeRow, Key, Row, XattrRow, collect_range, collect_rows, row};
 use crate::state::view::{Fault, Table, View};
 
 /// The first byte of a key in `Table::History`.
@@ -94,7 +94,8 @@ row!(TombstoneChildRow in History, key(parent: InodeId, directory: InodeId) = [T
 
 pub fn has_tombstones_in(view: &dyn View, parent: InodeId) -> Result<bool, Fault> {
     let prefix = key_of::<TombstoneChildRow>(TOMBSTONE_CHILD, parent.0, &[]);
-    Ok(!super::numbers::<TombstoneChildRow>(view, prefix.bytes(), prefix.bytes().len(), 1)?.is_empty())
+    let first: Vec<_> = collect_rows(view, prefix.bytes(), 1, |child, TombstoneChildRow| child)?;
+    Ok(!first.is_empty())
 }
 
 /// The session belongs to a mount. The row ends with the session.
@@ -114,12 +115,7 @@ pub fn schedules(view: &dyn View) -> Result<Vec<(InodeId, ScheduleRow)>, Fault> 
 }
 
 pub(super) fn all<I, R: Row>(view: &dyn View, kind: u8, id: fn(u64) -> I) -> Result<Vec<(I, R)>, Fault> {
-    let mut found = Vec::new();
-    try_scan_prefix::<R>(view, &[kind], &mut |key, row| {
-        found.push((id(number_at(Table::History, key, 1)?), row));
-        Ok(())
-    })?;
-    Ok(found)
+    collect_rows(view, &[kind], usize::MAX, |number, row| (id(number), row))
 }
 
 /// At most `limit` roots by directory and snapshot, up to those of the directory `last`.
@@ -130,13 +126,11 @@ pub fn roots(
     limit: usize,
 ) -> Result<Vec<(InodeId, SnapshotId, RootRow)>, Fault> {
     let (start, end) = (RootRow::key(from.0, from.1), RootRow::key(last, SnapshotId(u64::MAX)));
-    let mut found = Vec::new();
-    if start.bytes() < end.bytes() {
-        scan::<RootRow>(view, start.bytes(), end.bytes(), &mut |key, row| {
-            let numbers = super::links::position_at(Table::History, key, 1);
-            found.push(numbers.map(|(directory, snapshot)| (directory, SnapshotId(snapshot), row)));
-            found.len() < limit
-        })?;
+    if start.bytes() >= end.bytes() {
+        return Ok(Vec::new());
     }
-    found.into_iter().collect()
+    collect_range(view, start.bytes(), end.bytes(), limit, |key, row| {
+        let (directory, snapshot) = super::links::position_at(Table::History, key, 1)?;
+        Ok((directory, SnapshotId(snapshot), row))
+    })
 }

@@ -4,7 +4,7 @@ use dfs_proto::msg::keys::{KeyInfo, Renewal};
 use dfs_proto::{CapabilityKey, InodeId, NodeId, SnapshotId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{get, row, scan};
+use super::{collect_from, get, row};
 use crate::state::view::{Fault, View};
 
 /// The first byte of a key in `Table::Keys`.
@@ -17,10 +17,6 @@ const START: u8 = 16;
 const FORMER: u8 = 17;
 /// `access` has the kinds 18 to 20.
 const GROUPS: u8 = 21;
-
-pub(super) fn key_of(kind: u8, id: NodeId) -> Vec<u8> {
-    [&[kind][..], &id.0.to_be_bytes()].concat()
-}
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct KeyRow(pub KeyInfo);
@@ -83,12 +79,7 @@ pub fn key_groups(view: &dyn View, id: NodeId) -> Result<Option<Vec<u32>>, Fault
 
 /// At most `limit` recorded keys, from the ID `first` on.
 pub fn key_infos(view: &dyn View, first: NodeId, limit: usize) -> Result<Vec<KeyInfo>, Fault> {
-    let mut found = Vec::new();
-    scan::<KeyRow>(view, &key_of(RECORD, first), &[RECORD + 1], &mut |_, row| {
-        found.push(row.0);
-        found.len() < limit
-    })?;
-    Ok(found)
+    collect_from(view, &[RECORD], first.0, limit, |_, KeyRow(info)| info)
 }
 
 pub fn renewal(view: &dyn View, id: NodeId) -> Result<Option<Renewal>, Fault> {

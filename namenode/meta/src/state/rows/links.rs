@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use dfs_proto::{InodeId, SnapshotId};
 use serde::{Deserialize, Serialize};
 
-use super::{DirIndexRow, PreImageRow, number_at, pair, prefix_end, row, scan, scan_prefix};
+use super::{DirIndexRow, PreImageRow, collect_range, number_at, pair, prefix_end, row};
 use crate::state::view::{Fault, Table, View};
 
 /// A directory and the cookie of one of its entries.
@@ -30,20 +30,15 @@ row!(LinkIndexRow in Counters, key() = [b"links"]);
 
 /// The positions of at most `limit` names of an inode, by directory.
 pub fn of(view: &dyn View, inode: InodeId, limit: usize) -> Result<Vec<Position>, Fault> {
-    let mut found = Vec::new();
-    scan_prefix::<LinkRow>(view, &inode.0.to_be_bytes(), &mut |key, _| {
-        found.push(position_at(Table::Links, key, 8));
-        found.len() < limit
-    })?;
-    found.into_iter().collect()
+    let prefix = inode.0.to_be_bytes();
+    collect_range(view, &prefix, &prefix_end(&prefix), limit, |key, LinkRow| position_at(Table::Links, key, 8))
 }
 
 /// The directories in which an inode has a name now, or in which a pre-image records one.
 pub fn parents_ever(view: &dyn View, inode: InodeId) -> Result<BTreeSet<InodeId>, Fault> {
     let mut found: BTreeSet<_> = of(view, inode, usize::MAX)?.into_iter().map(|(parent, _)| parent).collect();
     let prefix = [Table::Links.pre_image_code().as_slice(), &inode.0.to_be_bytes()].concat();
-    super::try_scan_prefix::<PreImageRow>(view, &prefix, &mut |key, PreImageRow(row)| {
-        let parent = InodeId(number_at(Table::PreImages, key, prefix.len())?);
+    super::for_each(view, &prefix, InodeId, |parent, PreImageRow(row)| {
         found.extend(row.map(|_| parent));
         Ok(())
     })?;
@@ -52,12 +47,9 @@ pub fn parents_ever(view: &dyn View, inode: InodeId) -> Result<BTreeSet<InodeId>
 
 /// At most `limit` entries of all directories, from a position on.
 pub fn entries_from(view: &dyn View, from: Position, limit: usize) -> Result<Vec<(Position, InodeId)>, Fault> {
-    let mut found = Vec::new();
-    scan::<DirIndexRow>(view, &pair(from.0.0, from.1), &prefix_end(&[]), &mut |key, row| {
-        found.push(position_at(Table::DirIndex, key, 0).map(|position| (position, row.inode)));
-        found.len() < limit
-    })?;
-    found.into_iter().collect()
+    collect_range(view, &pair(from.0.0, from.1), &prefix_end(&[]), limit, |key, row: DirIndexRow| {
+        Ok((position_at(Table::DirIndex, key, 0)?, row.inode))
+    })
 }
 
 pub fn position_at(table: Table, key: &[u8], at: usize) -> Result<Position, Fault> {

@@ -4,7 +4,7 @@ use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace}
 use dfs_proto::{InodeId, SessionId};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, get, number_at, numbers, pair, row, scan_prefix};
+use super::{Key, Row, collect_range, collect_rows, get, number_at, pair, prefix_end, row};
 use crate::state::locks::Held;
 use crate::state::view::{Fault, Table, View};
 
@@ -66,12 +66,8 @@ row!(SessionLocksRow in SessionLocks, key(session: SessionId, inode: InodeId) = 
 
 /// Every lock of an inode, by session, owner and range. `limits::LOCKS_PER_INODE_MAX` bounds them.
 pub fn locks(view: &dyn View, inode: InodeId) -> Result<Vec<Held>, Fault> {
-    let mut found = Vec::new();
-    scan_prefix::<LockRow>(view, &inode.0.to_be_bytes(), &mut |key, row| {
-        found.push(row.held(key).map(|(_, held)| held));
-        true
-    })?;
-    found.into_iter().collect()
+    let prefix = inode.0.to_be_bytes();
+    collect_range(view, &prefix, &prefix_end(&prefix), usize::MAX, |key, row: LockRow| Ok(row.held(key)?.1))
 }
 
 /// The number of locks that a session has on an inode, or in total.
@@ -81,6 +77,6 @@ pub fn session_locks(view: &dyn View, session: SessionId, inode: InodeId) -> Res
 
 /// The inodes that a session has locks on.
 pub fn locked_inodes(view: &dyn View, session: SessionId) -> Result<Vec<InodeId>, Fault> {
-    let found = numbers::<SessionLocksRow>(view, &session.0.to_be_bytes(), 8, usize::MAX)?;
+    let found: Vec<_> = collect_rows(view, &session.0.to_be_bytes(), usize::MAX, |inode, _: SessionLocksRow| inode)?;
     Ok(found.into_iter().map(InodeId).filter(|inode| *inode != ALL_INODES).collect())
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use dfs_proto::{NodeId, SessionId};
 use serde::{Deserialize, Serialize};
 
-use super::{number_at, row, try_scan_prefix};
-use crate::state::view::{Fault, Table, View};
+use super::{collect_rows, row};
+use crate::state::view::{Fault, View};
 
 const PREFIX: &[u8] = b"loss/";
 
@@ -32,10 +32,5 @@ impl LossRow {
 }
 
 pub fn losses(view: &dyn View) -> Result<BTreeMap<SessionId, LossRow>, Fault> {
-    let mut found = BTreeMap::new();
-    try_scan_prefix::<LossRow>(view, PREFIX, &mut |key, row| {
-        found.insert(SessionId(number_at(Table::Counters, key, PREFIX.len())?), row);
-        Ok(())
-    })?;
-    Ok(found)
+    collect_rows(view, PREFIX, usize::MAX, |session, row| (SessionId(session), row))
 }

@@ -6,7 +6,9 @@ use dfs_proto::msg::policy::{Quota, Usage};
 use serde::{Deserialize, Serialize};
 
 use super::retained::TrashMarginRow;
-use super::{DomainRow, Key, Overdraft, Row, get, number_at, prefix_end, scan, try_scan_prefix};
+use super::{
+    DomainRow, Key, Overdraft, Row, collect_range, collect_rows, for_each, get, number_at, prefix_end, try_scan_prefix,
+};
 use crate::state::view::{Fault, Table, View};
 
 /// The first byte of these keys in `Table::Domains`. A kind and an inode follow.
@@ -21,10 +23,6 @@ const TRASH_MARGIN: u8 = 5;
 fn key_of(kind: u8, inode: InodeId, owner: Option<Owner>) -> Vec<u8> {
     let owner = owner.map(|owner| (u64::from(matches!(owner, Owner::Group(_))) << 32) | u64::from(owner.id()));
     [OWNERS, kind].into_iter().chain([inode.0].into_iter().chain(owner).flat_map(u64::to_be_bytes)).collect()
-}
-
-fn inode_in(key: &[u8]) -> Result<InodeId, Fault> {
-    number_at(Table::Domains, key, 2).map(InodeId)
 }
 
 fn owner_in(key: &[u8]) -> Result<Owner, Fault> {
@@ -152,19 +150,12 @@ pub fn counted_in(view: &dyn View, inode: InodeId) -> Result<Option<InodeId>, Fa
 }
 
 pub fn counting_directories(view: &dyn View) -> Result<Vec<(InodeId, CountingRow)>, Fault> {
-    let mut found = Vec::new();
-    try_scan_prefix(view, &[OWNERS, COUNTING], &mut |key, row| inode_in(key).map(|inode| found.push((inode, row))))?;
-    Ok(found)
+    collect_rows(view, &[OWNERS, COUNTING], usize::MAX, |directory, row| (InodeId(directory), row))
 }
 
 fn page<R: Row>(view: &dyn View, kind: u8, from: (InodeId, Owner), max: usize) -> Result<Vec<(Owner, R)>, Fault> {
     let (start, end) = (key_of(kind, from.0, Some(from.1)), prefix_end(&key_of(kind, from.0, None)));
-    let mut found = Vec::new();
-    scan::<R>(view, &start, &end, &mut |key, row| {
-        found.push(owner_in(key).map(|owner| (owner, row)));
-        found.len() < max
-    })?;
-    found.into_iter().collect()
+    collect_range(view, &start, &end, max, |key, row| Ok((owner_in(key)?, row)))
 }
 
 pub fn limits(view: &dyn View, from: (InodeId, Owner), max: usize) -> Result<Vec<(Owner, LimitRow)>, Fault> {
@@ -186,15 +177,12 @@ pub fn all_limits(view: &dyn View, directory: InodeId) -> Result<Vec<(Subject, Q
 /// For `fsck`.
 pub fn all_usages(view: &dyn View, mut visit: impl FnMut(InodeId, Owner, UsageRow)) -> Result<(), Fault> {
     try_scan_prefix(view, &[OWNERS, USAGE], &mut |key, row| {
-        visit(inode_in(key)?, owner_in(key)?, row);
+        visit(InodeId(number_at(Table::Domains, key, 2)?), owner_in(key)?, row);
         Ok(())
     })
 }
 
 /// For `fsck`.
-pub fn all_charged(
-    view: &dyn View,
-    mut visit: impl FnMut(InodeId, ChargedRow) -> Result<(), Fault>,
-) -> Result<(), Fault> {
-    try_scan_prefix(view, &[OWNERS, CHARGED], &mut |key, row| visit(inode_in(key)?, row))
+pub fn all_charged(view: &dyn View, visit: impl FnMut(InodeId, ChargedRow) -> Result<(), Fault>) -> Result<(), Fault> {
+    for_each(view, &[OWNERS, CHARGED], InodeId, visit)
 }

@@ -3,17 +3,13 @@
 use dfs_proto::{InodeId, Name};
 use serde::{Deserialize, Serialize};
 
-use super::{number_at, row, scan_prefix, try_scan_prefix};
+use super::{collect_rows, for_each, number_at, row, try_scan_prefix};
 use crate::state::view::{Fault, Table, View};
 
 /// The first byte of a key in `Table::Parents`. The inode follows it.
 const INDEXED: u8 = 0;
 const PARENT: u8 = 1;
 const LAST_PLACE: u8 = 2;
-
-fn key_of(kind: u8, inode: InodeId) -> Vec<u8> {
-    [&[kind][..], &inode.0.to_be_bytes()].concat()
-}
 
 /// Every name added to this directory gets a [`ParentRow`].
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -48,12 +44,7 @@ row!(LastPlaceRow in Parents, key(inode: InodeId) = [LAST_PLACE, inode]);
 
 /// The directories of at most `limit` indexed names of an inode.
 pub fn parents(view: &dyn View, inode: InodeId, limit: usize) -> Result<Vec<InodeId>, Fault> {
-    let mut found = Vec::new();
-    scan_prefix::<ParentRow>(view, &key_of(PARENT, inode), &mut |key, _| {
-        found.push(number_at(Table::Parents, key, 9).map(InodeId));
-        found.len() < limit
-    })?;
-    found.into_iter().collect()
+    collect_rows(view, &[&[PARENT][..], &inode.0.to_be_bytes()].concat(), limit, |parent, ParentRow| InodeId(parent))
 }
 
 /// One row of the index, for `fsck`.
@@ -68,14 +59,10 @@ pub(crate) fn scan_parent_index(
     visit: &mut dyn FnMut(ParentIndexEntry) -> Result<(), Fault>,
 ) -> Result<(), Fault> {
     let inode_at = |key: &[u8], at| number_at(Table::Parents, key, at).map(InodeId);
-    try_scan_prefix::<IndexedRow>(view, &[INDEXED], &mut |key, row| {
-        visit(ParentIndexEntry::Directory(inode_at(key, 1)?, row))
-    })?;
+    for_each(view, &[INDEXED], InodeId, |directory, row| visit(ParentIndexEntry::Directory(directory, row)))?;
     try_scan_prefix::<ParentRow>(view, &[PARENT], &mut |key, _| {
         let (inode, parent) = (inode_at(key, 1)?, inode_at(key, 9)?);
         visit(ParentIndexEntry::Name { inode, parent, name: key[17..].to_vec() })
     })?;
-    try_scan_prefix::<LastPlaceRow>(view, &[LAST_PLACE], &mut |key, _| {
-        visit(ParentIndexEntry::LastPlace(inode_at(key, 1)?))
-    })
+    for_each(view, &[LAST_PLACE], InodeId, |inode, _: LastPlaceRow| visit(ParentIndexEntry::LastPlace(inode)))
 }

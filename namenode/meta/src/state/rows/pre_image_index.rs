@@ -3,8 +3,8 @@
 use dfs_proto::SnapshotId;
 use serde::{Deserialize, Serialize};
 
-use super::{number_at, row, try_scan_prefix};
-use crate::state::view::{Fault, Table, View};
+use super::{collect_rows, row};
+use crate::state::view::{Fault, View};
 
 /// The first byte of a key in `Table::PreImageIndex`.
 const INDEXED_FROM: u8 = 0;
@@ -43,10 +43,5 @@ impl PreImageIndexRow {
 
 /// The removed snapshots that await their cleanup, with the numbers of their removals.
 pub fn removed_snapshots(view: &dyn View) -> Result<Vec<(u64, SnapshotId)>, Fault> {
-    let mut found = Vec::new();
-    try_scan_prefix::<RemovedSnapshotRow>(view, &[REMOVED], &mut |key, RemovedSnapshotRow(snapshot)| {
-        found.push((number_at(Table::PreImageIndex, key, 1)?, snapshot));
-        Ok(())
-    })?;
-    Ok(found)
+    collect_rows(view, &[REMOVED], usize::MAX, |removal, RemovedSnapshotRow(snapshot)| (removal, snapshot))
 }

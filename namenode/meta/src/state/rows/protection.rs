@@ -5,7 +5,7 @@ use dfs_proto::{InodeId, SnapshotId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::history::{Creator, FILE_PROTECTION, LOCK_END, PINNED, PROTECTION, SCHEDULE_LOCK, key_of};
-use super::{Key, Row, get, number_at, pair, row, scan, try_scan_prefix};
+use super::{Key, Row, collect_range, count, for_each, get, pair, row};
 use crate::state::view::{Fault, Table, View};
 
 /// Exists from the first lock on.
@@ -84,9 +84,9 @@ pub fn pinned(view: &dyn View) -> Result<Vec<(InodeId, PinnedRow)>, Fault> {
 
 pub fn visit_files(
     view: &dyn View,
-    mut visit: impl FnMut(InodeId, ProtectionRow) -> Result<(), Fault>,
+    visit: impl FnMut(InodeId, ProtectionRow) -> Result<(), Fault>,
 ) -> Result<(), Fault> {
-    try_scan_prefix(view, &[FILE_PROTECTION], &mut |key, row| visit(InodeId(number_at(Table::History, key, 1)?), row))
+    for_each(view, &[FILE_PROTECTION], InodeId, visit)
 }
 
 /// Exists while a snapshot or a file has a lock or a hold.
@@ -128,30 +128,18 @@ pub fn protections(
     from: SnapshotRef,
     limit: usize,
 ) -> Result<Vec<(SnapshotRef, ProtectionRow)>, Fault> {
-    let mut found = Vec::new();
-    scan::<ProtectionRow>(view, ProtectionRow::key(from).bytes(), &[PROTECTION + 1], &mut |key, row| {
-        let number = |at| number_at(Table::History, key, at);
-        found.push(number(1).and_then(|directory| Ok(((InodeId(directory), SnapshotId(number(9)?)), row))));
-        found.len() < limit
-    })?;
-    found.into_iter().collect()
+    collect_range(view, ProtectionRow::key(from).bytes(), &[PROTECTION + 1], limit, |key, row| {
+        let (directory, snapshot) = super::links::position_at(Table::History, key, 1)?;
+        Ok(((directory, SnapshotId(snapshot)), row))
+    })
 }
 
 /// The subjects whose locks have a `due_ms` below this value.
 pub fn due_before(view: &dyn View, elapsed_ms: u64, limit: usize) -> Result<Vec<Subject>, Fault> {
-    let (mut found, end) = (Vec::new(), key_of::<LockEndRow>(LOCK_END, elapsed_ms, &[]));
-    scan::<LockEndRow>(view, &[LOCK_END], end.bytes(), &mut |_, LockEndRow(subject)| {
-        found.push(subject);
-        found.len() < limit
-    })?;
-    Ok(found)
+    let end = key_of::<LockEndRow>(LOCK_END, elapsed_ms, &[]);
+    collect_range(view, &[LOCK_END], end.bytes(), limit, |_, LockEndRow(subject)| Ok(subject))
 }
 
 pub fn count_ends(view: &dyn View) -> Result<u64, Fault> {
-    let mut count = 0;
-    super::scan_prefix::<LockEndRow>(view, &[LOCK_END], &mut |_, _| {
-        count += 1;
-        true
-    })?;
-    Ok(count)
+    count::<LockEndRow>(view, &[LOCK_END])
 }

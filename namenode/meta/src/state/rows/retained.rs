@@ -3,7 +3,7 @@
 use dfs_proto::{Extent, InodeId, SnapshotId};
 use serde::{Deserialize, Serialize};
 
-use super::{ExtentRow, Key, Row, get, number_at, row, scan_prefix};
+use super::{ExtentRow, Key, Row, collect_range, collect_rows, for_each, get, number_at, prefix_end, row};
 use crate::state::view::{Fault, Table, View};
 
 /// The first byte of a key in `Table::Domains`, after those of `super::domains`. Numbers follow it.
@@ -19,20 +19,6 @@ const MARGIN: u8 = 10;
 
 fn bytes_of(kind: u8, numbers: &[u64]) -> Vec<u8> {
     [kind].into_iter().chain(numbers.iter().flat_map(|number| number.to_be_bytes())).collect()
-}
-
-/// At most `limit` rows whose keys begin with `kind` and `prefix`, each with the `N` numbers of its key.
-fn list<const N: usize, R: Row>(
-    view: &dyn View,
-    (kind, prefix): (u8, &[u64]),
-    limit: usize,
-) -> Result<Vec<([u64; N], R)>, Fault> {
-    let mut found = Vec::new();
-    scan_prefix::<R>(view, &bytes_of(kind, prefix), &mut |key, row| {
-        found.push(numbers_of(key).map(|numbers| (numbers, row)));
-        found.len() < limit
-    })?;
-    found.into_iter().collect()
 }
 
 fn numbers_of<const N: usize>(key: &[u8]) -> Result<[u64; N], Fault> {
@@ -82,7 +68,7 @@ pub fn total(view: &dyn View, domain: InodeId) -> Result<TotalRow, Fault> {
 }
 
 pub fn totals(view: &dyn View) -> Result<Vec<(InodeId, TotalRow)>, Fault> {
-    Ok(list(view, (TOTAL, &[]), usize::MAX)?.into_iter().map(|([domain], row)| (InodeId(domain), row)).collect())
+    collect_rows(view, &[TOTAL], usize::MAX, |domain, row| (InodeId(domain), row))
 }
 
 /// A directory that has counted snapshots, or had one whose extents await their recount. The row outlasts the directory.
@@ -103,7 +89,7 @@ impl CountedRootRow {
 }
 
 pub fn counted_roots(view: &dyn View, limit: usize) -> Result<Vec<(InodeId, CountedRootRow)>, Fault> {
-    Ok(list(view, (ROOT, &[]), limit)?.into_iter().map(|([directory], row)| (InodeId(directory), row)).collect())
+    collect_rows(view, &[ROOT], limit, |directory, row| (InodeId(directory), row))
 }
 
 /// A snapshot of a directory.
@@ -136,8 +122,11 @@ row! {
 
 /// At most `limit` extents of a snapshot, by file and offset.
 pub fn counted_extents(view: &dyn View, root: Root, limit: usize) -> Result<Vec<(InodeId, Extent)>, Fault> {
-    let rows = list(view, (EXTENT, &[root.0.0, root.1.0]), limit)?.into_iter();
-    rows.map(|([_, _, file, end], CountedExtentRow(row))| Ok((InodeId(file), row.extent(end)?))).collect()
+    let prefix = bytes_of(EXTENT, &[root.0.0, root.1.0]);
+    collect_range(view, &prefix, &prefix_end(&prefix), limit, |key, CountedExtentRow(row)| {
+        let [_, _, file, end] = numbers_of(key)?;
+        Ok((InodeId(file), row.extent(end)?))
+    })
 }
 
 /// Visits the length of every counted extent, for `fsck`.
@@ -158,8 +147,8 @@ pub struct RecountRow;
 row!(RecountRow in Domains, key((directory, snapshot): Root) = [RECOUNT, directory, snapshot]);
 
 pub fn next_recount(view: &dyn View) -> Result<Option<Root>, Fault> {
-    let first = list(view, (RECOUNT, &[]), 1)?.pop();
-    Ok(first.map(|([directory, snapshot], RecountRow)| (InodeId(directory), SnapshotId(snapshot))))
+    let first = collect_range(view, &[RECOUNT], &[RECOUNT + 1], 1, |key, RecountRow| numbers_of::<2>(key))?.pop();
+    Ok(first.map(|[directory, snapshot]| (InodeId(directory), SnapshotId(snapshot))))
 }
 
 /// An entry of the trash that was removed from a domain.
@@ -184,9 +173,7 @@ pub(crate) fn all_trashed(
     view: &dyn View,
     visit: &mut dyn FnMut(InodeId, TrashedRow) -> Result<(), Fault>,
 ) -> Result<(), Fault> {
-    super::try_scan_prefix::<TrashedRow>(view, &[TRASHED], &mut |key, row| {
-        visit(InodeId(number_at(Table::Domains, key, 1)?), row)
-    })
+    for_each(view, &[TRASHED], InodeId, visit)
 }
 
 /// Finds a [`TrashedRow`] by its domain and its number.
@@ -205,8 +192,7 @@ impl TrashOrderRow {
 
 /// The `limit` oldest entries of one domain, each after its number.
 pub fn oldest_trashed(view: &dyn View, domain: InodeId, limit: usize) -> Result<Vec<(u64, InodeId)>, Fault> {
-    let rows = list(view, (ORDER, &[domain.0]), limit)?.into_iter();
-    Ok(rows.map(|([_, number], TrashOrderRow(inode))| (number, inode)).collect())
+    collect_rows(view, &bytes_of(ORDER, &[domain.0]), limit, |number, TrashOrderRow(inode)| (number, inode))
 }
 
 /// The number of the next [`TrashedRow`].

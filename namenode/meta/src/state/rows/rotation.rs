@@ -6,8 +6,8 @@ use dfs_proto::NodeId;
 use dfs_proto::msg::rotation::{FIRST_GENERATION, Generations, RootBundle, Validity};
 use serde::{Deserialize, Serialize};
 
-use super::keys::{CERTIFICATE, REPORT, ROOTS, key_of, renewal};
-use super::{get, row, scan};
+use super::keys::{CERTIFICATE, REPORT, ROOTS, renewal};
+use super::{collect_from, get, row};
 use crate::state::view::{Fault, View};
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -60,10 +60,5 @@ pub fn report(view: &dyn View, id: NodeId) -> Result<Generations, Fault> {
 
 /// At most `limit` reports, from the ID `first` on.
 pub fn reports(view: &dyn View, first: NodeId, limit: usize) -> Result<Vec<(NodeId, Generations)>, Fault> {
-    let mut found = Vec::new();
-    scan::<ReportRow>(view, &key_of(REPORT, first), &[REPORT + 1], &mut |_, row| {
-        found.push((row.0, row.1));
-        found.len() < limit
-    })?;
-    Ok(found)
+    collect_from(view, &[REPORT], first.0, limit, |_, ReportRow(id, generations)| (id, generations))
 }

@@ -3,8 +3,8 @@
 use dfs_proto::{ChunkId, SessionId};
 use serde::{Deserialize, Serialize};
 
-use super::{ChunkRow, ChunkState, number_at, row, try_scan_prefix};
-use crate::state::view::{Fault, Table, View};
+use super::{ChunkRow, ChunkState, collect_rows, row};
+use crate::state::view::{Fault, View};
 
 const PREFIX: &[u8] = b"session-journal/";
 
@@ -28,10 +28,5 @@ pub fn open_journal(view: &dyn View, session: SessionId) -> Result<Option<(Sessi
 }
 
 pub fn session_journals(view: &dyn View) -> Result<Vec<(SessionId, SessionJournalRow)>, Fault> {
-    let mut found = Vec::new();
-    try_scan_prefix::<SessionJournalRow>(view, PREFIX, &mut |key, row| {
-        found.push((SessionId(number_at(Table::Counters, key, PREFIX.len())?), row));
-        Ok(())
-    })?;
-    Ok(found)
+    collect_rows(view, PREFIX, usize::MAX, |session, row| (SessionId(session), row))
 }

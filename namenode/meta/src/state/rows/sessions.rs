@@ -4,7 +4,7 @@ use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{ChunkId, InodeId, NodeId, RequestId, SessionId, Timestamp, WireError};
 use serde::{Deserialize, Serialize};
 
-use super::{collect_rows, get, number_at, numbers, pair, row, scan};
+use super::{collect_range, collect_rows, get, number_at, pair, row};
 use crate::state::view::{Fault, Table, View};
 
 /// Owns the unlinked inodes that no session holds any more. No session has this ID.
@@ -58,14 +58,14 @@ row!(ReplyRow in Replies, key(session: SessionId, number: u64) = [session, numbe
 /// Every stored reply that is a refusal.
 pub(crate) fn stored_refusals(view: &dyn View) -> Result<Vec<(RequestId, WireError)>, Fault> {
     let mut found = Vec::new();
-    super::scan_all::<ReplyRow>(view, &mut |key, row| {
-        found.extend(row.outcome.err().map(|error| (key.to_vec(), error)))
+    super::try_scan_all::<ReplyRow>(view, &mut |key, row| {
+        if let Err(error) = row.outcome {
+            let (session, number) = (number_at(Table::Replies, key, 0)?, number_at(Table::Replies, key, 8)?);
+            found.push((RequestId { session: SessionId(session), number }, error));
+        }
+        Ok(())
     })?;
-    let with_id = |(key, error): (Vec<u8>, WireError)| {
-        let (session, number) = (number_at(Table::Replies, &key, 0)?, number_at(Table::Replies, &key, 8)?);
-        Ok((RequestId { session: SessionId(session), number }, error))
-    };
-    found.into_iter().map(with_id).collect()
+    Ok(found)
 }
 
 /// Whether the request was applied or refused, and its client has not acknowledged the reply yet.
@@ -86,8 +86,7 @@ row!(HolderRow in Holders, key(inode: InodeId, session: SessionId) = [inode, ses
 
 /// At most `limit` holders of an unlinked inode, with `UNDECIDED` last.
 pub fn holders(view: &dyn View, inode: InodeId, limit: usize) -> Result<Vec<SessionId>, Fault> {
-    let found = numbers::<HolderRow>(view, &inode.0.to_be_bytes(), 8, limit)?;
-    Ok(found.into_iter().map(SessionId).collect())
+    collect_rows(view, &inode.0.to_be_bytes(), limit, |session, HolderRow| SessionId(session))
 }
 
 pub fn session(view: &dyn View, session: SessionId) -> Result<Option<SessionRow>, Fault> {
@@ -101,14 +100,12 @@ pub fn sessions(view: &dyn View) -> Result<Vec<(SessionId, SessionRow)>, Fault> 
 
 /// The session's open chunks, by id.
 pub fn session_chunks(view: &dyn View, session: SessionId) -> Result<Vec<ChunkId>, Fault> {
-    let found = numbers::<SessionChunkRow>(view, &session.0.to_be_bytes(), 8, usize::MAX)?;
-    Ok(found.into_iter().map(ChunkId).collect())
+    collect_rows(view, &session.0.to_be_bytes(), usize::MAX, |chunk, SessionChunkRow| ChunkId(chunk))
 }
 
 /// At most `limit` unlinked inodes that the session holds, or that wait in `RECLAIM_QUEUE`, by ID.
 pub fn orphans(view: &dyn View, session: SessionId, limit: usize) -> Result<Vec<InodeId>, Fault> {
-    let found = numbers::<OrphanRow>(view, &session.0.to_be_bytes(), 8, limit)?;
-    Ok(found.into_iter().map(InodeId).collect())
+    collect_rows(view, &session.0.to_be_bytes(), limit, |inode, OrphanRow| InodeId(inode))
 }
 
 /// Up to this many numbers are looked up one by one, because an iterator costs as much as a few look-ups.
@@ -125,10 +122,6 @@ pub fn replies_below(view: &dyn View, session: SessionId, from: u64, below: u64)
         }
         return Ok(found);
     }
-    let mut found = Vec::new();
-    scan::<ReplyRow>(view, &pair(session.0, from), &pair(session.0, below), &mut |key, _| {
-        found.push(number_at(Table::Replies, key, 8));
-        true
-    })?;
-    found.into_iter().collect()
+    let (start, end) = (pair(session.0, from), pair(session.0, below));
+    collect_range(view, &start, &end, usize::MAX, |key, _: ReplyRow| number_at(Table::Replies, key, 8))
 }

@@ -5,7 +5,7 @@ use dfs_proto::msg::stripes::{StripeCounts, StripeState};
 use dfs_proto::{ChunkId, NodeId};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, get, number_at, prefix_end, row, scan};
+use super::{Key, Row, collect_from, collect_range, count, get, number_at, prefix_end, row};
 use crate::state::view::{Fault, Table, View};
 
 /// The first byte of a key in `Table::Stripes`. The values of [`StripeList`] follow these.
@@ -158,13 +158,12 @@ pub fn stripe_counts(view: &dyn View) -> Result<StripeCounts, Fault> {
 
 /// At most `limit` stripes, from the ID `first` on.
 pub fn stripes_from(view: &dyn View, first: ChunkId, limit: usize) -> Result<Vec<(ChunkId, StripeRow)>, Fault> {
-    page(view, &prefixed(STRIPE, first), &[STRIPE], limit)
+    collect_from(view, &[STRIPE], first.0, limit, |stripe, row| (ChunkId(stripe), row))
 }
 
 /// At most `limit` stripes of a list, from the ID `first` on.
 pub fn listed_stripes(view: &dyn View, list: StripeList, first: ChunkId, limit: usize) -> Result<Vec<ChunkId>, Fault> {
-    let found = page::<ListedStripeRow>(view, &prefixed(list.code(), first), &[list.code()], limit)?;
-    Ok(found.into_iter().map(|(stripe, _)| stripe).collect())
+    collect_from(view, &[list.code()], first.0, limit, |stripe, ListedStripeRow| ChunkId(stripe))
 }
 
 /// At most `limit` chunks that wait for a stripe of this scheme, the longest first.
@@ -195,22 +194,14 @@ pub fn due_schemes(view: &dyn View) -> Result<Vec<Scheme>, Fault> {
 
 /// The number of chunks that wait for a stripe. Reads all their rows.
 pub(crate) fn count_due(view: &dyn View) -> Result<u64, Fault> {
-    let mut count = 0;
-    scan::<DueCodingRow>(view, &[DUE], &prefix_end(&[DUE]), &mut |_, _| {
-        count += 1;
-        true
-    })?;
-    Ok(count)
+    count::<DueCodingRow>(view, &[DUE])
 }
 
-/// Rows with `prefix` from `start` on, each with the ID that ends its key. `limit` is above 0.
+/// Rows with `prefix` from `start` on, each with the ID that ends its key.
 fn page<R: Row>(view: &dyn View, start: &[u8], prefix: &[u8], limit: usize) -> Result<Vec<(ChunkId, R)>, Fault> {
-    let mut found = Vec::new();
-    scan::<R>(view, start, &prefix_end(prefix), &mut |key, row| {
-        found.push(number_at(R::TABLE, key, key.len().saturating_sub(8)).map(|id| (ChunkId(id), row)));
-        found.len() < limit
-    })?;
-    found.into_iter().collect()
+    collect_range(view, start, &prefix_end(prefix), limit, |key, row| {
+        Ok((ChunkId(number_at(R::TABLE, key, key.len().saturating_sub(8))?), row))
+    })
 }
 
 fn prefixed(kind: u8, id: ChunkId) -> Vec<u8> {

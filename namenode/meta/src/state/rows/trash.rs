@@ -30,12 +30,10 @@ row!(GrownRow in Trash, key(inode: InodeId) = [GROWN, inode]);
 /// At most `limit` of the files with a [`GrownRow`] for which `is_wanted` holds.
 pub fn grown(view: &dyn View, limit: usize, is_wanted: &dyn Fn(InodeId) -> bool) -> Result<Vec<InodeId>, Fault> {
     let mut found = Vec::new();
-    scan_prefix::<GrownRow>(view, &[GROWN], &mut |key, _| {
-        let inode = number_at(Table::Trash, key, 1).map(InodeId);
-        if inode.as_ref().map_or(true, |inode| is_wanted(*inode)) {
-            found.push(inode);
-        }
-        found.len() < limit
+    scan_prefix(view, &[GROWN], |key, GrownRow| {
+        let inode = InodeId(number_at(Table::Trash, key, 1)?);
+        found.extend(is_wanted(inode).then_some(inode));
+        Ok(found.len() < limit)
     })?;
-    found.into_iter().collect()
+    Ok(found)
 }

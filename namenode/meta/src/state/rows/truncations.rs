@@ -3,8 +3,8 @@
 use dfs_proto::InodeId;
 use serde::{Deserialize, Serialize};
 
-use super::{number_at, row, try_scan_prefix};
-use crate::state::view::{Fault, Table, View};
+use super::{collect_rows, row};
+use crate::state::view::{Fault, View};
 
 const PREFIX: &[u8] = b"truncation/";
 
@@ -18,10 +18,5 @@ pub struct TruncationRow {
 row!(TruncationRow in Counters, key(inode: InodeId) = [PREFIX, inode]);
 
 pub fn truncations(view: &dyn View) -> Result<Vec<(InodeId, TruncationRow)>, Fault> {
-    let mut found = Vec::new();
-    try_scan_prefix::<TruncationRow>(view, PREFIX, &mut |key, row| {
-        found.push((InodeId(number_at(Table::Counters, key, PREFIX.len())?), row));
-        Ok(())
-    })?;
-    Ok(found)
+    collect_rows(view, PREFIX, usize::MAX, |inode, row| (InodeId(inode), row))
 }

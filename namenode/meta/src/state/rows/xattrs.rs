@@ -24,15 +24,10 @@ pub fn xattrs(
     inode: InodeId,
     visit: &mut dyn FnMut(XattrName, XattrValue) -> bool,
 ) -> Result<(), Fault> {
-    let mut fault = None;
-    scan_prefix::<XattrRow>(view, &inode.0.to_be_bytes(), &mut |key, row| match xattr_key(key) {
-        Some((_, name)) => visit(name, row.value),
-        None => {
-            fault = Some(Fault(format!("{} key {key:02x?} is malformed", Table::Xattrs.name())));
-            false
-        }
-    })?;
-    fault.map_or(Ok(()), Err)
+    scan_prefix::<XattrRow>(view, &inode.0.to_be_bytes(), |key, row| {
+        let malformed = || Fault(format!("{} key {key:02x?} is malformed", Table::Xattrs.name()));
+        Ok(visit(xattr_key(key).ok_or_else(malformed)?.1, row.value))
+    })
 }
 
 /// Inode and name of a key.
