@@ -23,7 +23,7 @@ use crate::machine::{
     backup, buckets, chunk_keys, current_versions, feed, hadoop, history, junctions, locked, mirror_conflicts, parents,
     removal, rules, transactions, version_times,
 };
-use crate::state::rows::SnapshotRow;
+use crate::state::rows::{KeyStartRow, SnapshotRow};
 use crate::state::view::{Fault, View};
 
 /// The client for which an operation is performed.
@@ -308,93 +308,87 @@ pub(super) fn administer(tx: &mut Tx<'_>, now: Timestamp, command: &Command) -> 
     }
     match command {
         Command::Genesis { cluster, default_replication, min_copies, lease_ms, key } => {
-            genesis::apply(tx, now, *cluster, *default_replication, *min_copies, *lease_ms, key)
+            genesis::apply(tx, now, *cluster, *default_replication, *min_copies, *lease_ms, key)?
         }
-        Command::OpenSession { description, holder } => session::open(tx, now, description, *holder),
-        Command::ExpireSessions { sessions } => session::expire(tx, sessions),
-        Command::PutDatanode { node, addr } => datanode::put(tx, *node, *addr),
-        Command::AddReplica { chunk, epoch, len, node } => replica::add(tx, *chunk, *epoch, *len, *node),
-        Command::DropReplica { chunk, epoch, node } => replica::drop(tx, *chunk, *epoch, *node),
-        Command::RotateKey { key } => genesis::rotate_key(tx, key),
-        Command::Reclaim { inodes, extents_max } => reclaim::apply(tx, inodes, *extents_max),
-        Command::Holders { changes } => release::change_holders(tx, changes),
-        Command::SetAdminState { node, before, after } => datanode::set_admin_state(tx, *node, *before, *after),
-        Command::AdmitNamenode { node, disk } => namenode::admit(tx, *node, *disk),
-        Command::RetireNamenode { node } => namenode::retire(tx, *node),
-        Command::RevokeKey { client } => revoke::apply(tx, *client),
-        Command::RegisterKey(key) => keys::register(tx, key),
-        Command::PublishCertificate(renewal) => keys::publish(tx, renewal),
-        Command::Rotation(command) => rotation::apply(tx, command),
-        Command::RotateChunkKey { key } => chunk_keys::rotate(tx, now, key),
-        Command::IndexDirectory { directory, names } => parents::index_directory(tx, *directory, names),
-        Command::Domain(command) => domain::apply(tx, command),
-        Command::Recover { survivor, others } => recover::apply(tx, *survivor, others),
-        Command::SetRules(rules) => rules::set(tx, *rules),
-        Command::SetTrash(wanted) => trash::set(tx, now, *wanted),
-        Command::SetSetting { setting, value } => crate::machine::ops::setting::apply(tx, *setting, *value),
-        Command::EmptyTrash { entries } => trash::empty(tx, now, entries),
+        Command::OpenSession { description, holder } => return session::open(tx, now, description, *holder),
+        Command::ExpireSessions { sessions } => session::expire(tx, sessions)?,
+        Command::PutDatanode { node, addr } => datanode::put(tx, *node, *addr)?,
+        Command::AddReplica { chunk, epoch, len, node } => replica::add(tx, *chunk, *epoch, *len, *node)?,
+        Command::DropReplica { chunk, epoch, node } => replica::drop(tx, *chunk, *epoch, *node)?,
+        Command::RotateKey { key } => genesis::rotate_key(tx, key)?,
+        Command::Reclaim { inodes, extents_max } => reclaim::apply(tx, inodes, *extents_max)?,
+        Command::Holders { changes } => release::change_holders(tx, changes)?,
+        Command::SetAdminState { node, before, after } => datanode::set_admin_state(tx, *node, *before, *after)?,
+        Command::AdmitNamenode { node, disk } => namenode::admit(tx, *node, *disk)?,
+        Command::RetireNamenode { node } => namenode::retire(tx, *node)?,
+        Command::RevokeKey { client } => revoke::apply(tx, *client)?,
+        Command::RegisterKey(key) => keys::register(tx, key)?,
+        Command::PublishCertificate(renewal) => keys::publish(tx, renewal)?,
+        Command::Rotation(command) => rotation::apply(tx, command)?,
+        Command::RotateChunkKey { key } => chunk_keys::rotate(tx, now, key)?,
+        Command::IndexDirectory { directory, names } => parents::index_directory(tx, *directory, names)?,
+        Command::Domain(command) => domain::apply(tx, command)?,
+        Command::Recover { survivor, others } => recover::apply(tx, *survivor, others)?,
+        Command::SetRules(rules) => rules::set(tx, *rules)?,
+        Command::SetTrash(wanted) => trash::set(tx, now, *wanted)?,
+        Command::SetSetting { setting, value } => crate::machine::ops::setting::apply(tx, *setting, *value)?,
+        Command::EmptyTrash { entries } => trash::empty(tx, now, entries)?,
         Command::TakeSnapshot { name, mark, late, anyway } => {
             let row = SnapshotRow { name: name.clone(), taken: now, mark: *mark, late: *late };
-            snapshot::take(tx, &row, *anyway)
+            snapshot::take(tx, &row, *anyway)?
         }
-        Command::RemoveSnapshot { name } => snapshot::remove(tx, now, name),
-        Command::ForgetPreImages { keys, swept } => snapshot::forget(tx, keys, *swept),
-        Command::Prune { top, entries, last } => remove_tree::prune(tx, now, *top, entries, *last),
-        Command::Backup(command) => backup::apply(tx, now, command),
-        Command::CheckState => Ok(Reply::Done),
-        Command::SetBalance(balance) => datanode::set_balance(tx, *balance),
-        Command::SetClass { chunks, class } => crate::machine::classes::set(tx, chunks, class.as_ref()),
-        Command::Classes(command) => crate::machine::classes::apply(tx, command),
-        Command::CutChunk { chunk, epoch, len, replicas } => replica::cut(tx, *chunk, *epoch, *len, replicas),
-        Command::WriteOff { chunk, epoch, replicas } => write_off::write_off(tx, *chunk, *epoch, replicas),
-        Command::BeginCompaction { sources, pieces, nodes } => compact::begin(tx, sources, pieces, nodes),
-        Command::Relocate { chunk, extents } => compact::relocate(tx, *chunk, extents),
-        Command::EndCompaction { chunk } => compact::end(tx, *chunk),
-        Command::SetCoding { chunks, scheme } => crate::machine::stripes::set_coding(tx, chunks, *scheme),
-        Command::Stripe(command) => crate::machine::stripes::apply(tx, command),
+        Command::RemoveSnapshot { name } => snapshot::remove(tx, now, name)?,
+        Command::ForgetPreImages { keys, swept } => snapshot::forget(tx, keys, *swept)?,
+        Command::Prune { top, entries, last } => remove_tree::prune(tx, now, *top, entries, *last)?,
+        Command::Backup(command) => backup::apply(tx, now, command)?,
+        Command::CheckState => {}
+        Command::SetBalance(balance) => datanode::set_balance(tx, *balance)?,
+        Command::SetClass { chunks, class } => crate::machine::classes::set(tx, chunks, class.as_ref())?,
+        Command::Classes(command) => crate::machine::classes::apply(tx, command)?,
+        Command::CutChunk { chunk, epoch, len, replicas } => replica::cut(tx, *chunk, *epoch, *len, replicas)?,
+        Command::WriteOff { chunk, epoch, replicas } => write_off::write_off(tx, *chunk, *epoch, replicas)?,
+        Command::BeginCompaction { sources, pieces, nodes } => compact::begin(tx, sources, pieces, nodes)?,
+        Command::Relocate { chunk, extents } => compact::relocate(tx, *chunk, extents)?,
+        Command::EndCompaction { chunk } => compact::end(tx, *chunk)?,
+        Command::SetCoding { chunks, scheme } => crate::machine::stripes::set_coding(tx, chunks, *scheme)?,
+        Command::Stripe(command) => crate::machine::stripes::apply(tx, command)?,
         Command::RollForward { inode, chunk, version, extents, mtime } => {
             let (inode, chunk, version, mtime) = (*inode, *chunk, *version, *mtime);
-            journal::RollForward { inode, chunk, version, extents, mtime }.apply(tx, now)
+            journal::RollForward { inode, chunk, version, extents, mtime }.apply(tx, now)?
         }
-        Command::IndexLinks => Ok(super::links::build(tx).map(|()| Reply::Done)?),
+        Command::IndexLinks => super::links::build(tx)?,
         Command::ChangeSnapshot { key, is_admin, caller, directory, change, flush, call } => {
-            history::change_snapshot(tx, (*key, *is_admin), caller, *directory, change, *flush, *call)
-                .map(|()| Reply::Done)
+            history::change_snapshot(tx, (*key, *is_admin), caller, *directory, change, *flush, *call)?
         }
-        Command::TakeScheduled { name, flush } => {
-            history::schedules::take_due(tx, None, name, *flush).map(|()| Reply::Done)
-        }
-        Command::ExpireSnapshots { directory } => history::schedules::expire(tx, *directory).map(|()| Reply::Done),
-        Command::TrimFeed => Ok(feed::trim(tx).map(|()| Reply::Done)?),
-        Command::DeclareMount { session, is_writable } => {
-            history::mounts::declare(tx, *session, *is_writable).map(|()| Reply::Done)
-        }
-        Command::Groups(command) => super::groups::apply(tx, command),
-        Command::Transaction(command) => transactions::apply(tx, command).map(|()| Reply::Done),
-        Command::Qualified { .. } => Err(Fault("a qualified mutation has another qualifier".into()).into()),
-        Command::ConfirmKeys(keys) => backup::confirmation::apply(tx, keys).map(|()| Reply::Done),
-        Command::NarrowKeys(copy) => backup::confirmation::narrow(tx, copy).map(|()| Reply::Done),
-        Command::Forfeit(session) => Ok(super::ops::expired::forfeit(tx, *session).map(|()| Reply::Done)?),
-        Command::RecountSnapshots => Ok(domain::snapshots::recount(tx).map(|()| Reply::Done)?),
-        Command::RestoreSettings(command) => command.apply(tx).map(|()| Reply::Done),
-        Command::OwnerQuota { directory, change } => {
-            domain::owner_limits::apply(tx, *directory, *change).map(|()| Reply::Done)
-        }
-        Command::Access(command) => command.apply(tx).map(|()| Reply::Done),
-        Command::OpenHistory { key } => Ok(keys::open_history(tx, *key)),
-        Command::ReplaySession(command) => command.apply(tx),
-        Command::RevokeJournal { inode, chunk } => journal::revoke(tx, *inode, *chunk),
-        Command::RateLimit(change) => super::rates::apply(tx, change),
-        Command::Protect(command) => command.apply(tx).map(|()| Reply::Done),
-        Command::TickLocks { to_ms } => history::protection::tick(tx, *to_ms).map(|()| Reply::Done),
-        Command::Migration(command) => super::migration::apply(tx, command).map(|()| Reply::Done),
-        Command::SeparateSecrets(key) => super::secrets::separate(tx, key).map(|()| Reply::Done),
-        Command::Losses(command) => super::losses::apply(tx, command),
-        Command::ContinueTruncation(inode) => set_attr::continue_truncation(tx, *inode).map(|()| Reply::Done),
-        Command::RestoreKeys(command) => Ok(command.apply(tx).map(|()| Reply::Done)?),
-        Command::ResumeCall(call) => hadoop::resume(tx, *call),
+        Command::TakeScheduled { name, flush } => history::schedules::take_due(tx, None, name, *flush)?,
+        Command::ExpireSnapshots { directory } => history::schedules::expire(tx, *directory)?,
+        Command::TrimFeed => feed::trim(tx)?,
+        Command::DeclareMount { session, is_writable } => history::mounts::declare(tx, *session, *is_writable)?,
+        Command::Groups(command) => super::groups::apply(tx, command)?,
+        Command::Transaction(command) => transactions::apply(tx, command)?,
+        Command::Qualified { .. } => return Err(Fault("a qualified mutation has another qualifier".into()).into()),
+        Command::ConfirmKeys(keys) => backup::confirmation::apply(tx, keys)?,
+        Command::NarrowKeys(copy) => backup::confirmation::narrow(tx, copy)?,
+        Command::Forfeit(session) => super::ops::expired::forfeit(tx, *session)?,
+        Command::RecountSnapshots => domain::snapshots::recount(tx)?,
+        Command::RestoreSettings(command) => command.apply(tx)?,
+        Command::OwnerQuota { directory, change } => domain::owner_limits::apply(tx, *directory, *change)?,
+        Command::Access(command) => command.apply(tx)?,
+        Command::OpenHistory { key } => tx.delete(KeyStartRow::key(*key)),
+        Command::ReplaySession(command) => command.apply(tx)?,
+        Command::RevokeJournal { inode, chunk } => journal::revoke(tx, *inode, *chunk)?,
+        Command::RateLimit(change) => super::rates::apply(tx, change)?,
+        Command::Protect(command) => command.apply(tx)?,
+        Command::TickLocks { to_ms } => history::protection::tick(tx, *to_ms)?,
+        Command::Migration(command) => super::migration::apply(tx, command)?,
+        Command::SeparateSecrets(key) => super::secrets::separate(tx, key)?,
+        Command::Losses(command) => super::losses::apply(tx, command)?,
+        Command::ContinueTruncation(inode) => set_attr::continue_truncation(tx, *inode)?,
+        Command::RestoreKeys(command) => command.apply(tx)?,
+        Command::ResumeCall(call) => return hadoop::resume(tx, *call),
         Command::Client { .. } | Command::Removal { .. } | Command::Hadoop { .. } => {
-            Err(Failure::Fault(Fault("a client request was dispatched as an administrative command".into())))
+            return Err(Fault("a client request was dispatched as an administrative command".into()).into());
         }
     }
+    Ok(Reply::Done)
 }

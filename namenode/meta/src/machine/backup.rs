@@ -13,7 +13,6 @@ use dfs_proto::msg::node::ReplicaReport;
 use dfs_proto::{ChunkId, Epoch, ErrorKind, NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{chunks, stripes};
 use crate::state::rows::{self, BackupsRow, ChunkRow, CompactionRow, Pin, RetainedRow, SafeModeRow};
@@ -60,7 +59,7 @@ pub enum BackupCommand {
     },
 }
 
-pub(crate) fn apply(tx: &mut Tx<'_>, now: Timestamp, command: &BackupCommand) -> Result<Reply, Failure> {
+pub(crate) fn apply(tx: &mut Tx<'_>, now: Timestamp, command: &BackupCommand) -> Result<(), Failure> {
     tx.config()?;
     let mut backups = rows::backups(tx.view())?;
     match command {
@@ -96,7 +95,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, now: Timestamp, command: &BackupCommand) ->
         BackupCommand::LeaveSafeMode => tx.delete(SafeModeRow::key()),
         BackupCommand::RecordRun { name, complete } => full::record(tx, name, *complete)?,
     }
-    Ok(Reply::Done)
+    Ok(())
 }
 
 fn pin(tx: &mut Tx<'_>, mut backups: BackupsRow, name: &str, location: &str, now: Timestamp) -> Result<(), Failure> {

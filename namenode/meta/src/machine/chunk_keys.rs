@@ -6,7 +6,6 @@
 
 use dfs_proto::{CapabilityKey, ErrorKind, InodeId, Timestamp};
 
-use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows::{self, ChunkKeysRow};
 use crate::state::view::{Fault, View};
@@ -69,7 +68,7 @@ pub fn rotation_is_due(view: &dyn View, now: Timestamp) -> Result<bool, Fault> {
 }
 
 /// `Command::RotateChunkKey`.
-pub(crate) fn rotate(tx: &mut Tx<'_>, now: Timestamp, key: &CapabilityKey) -> Result<Reply, Failure> {
+pub(crate) fn rotate(tx: &mut Tx<'_>, now: Timestamp, key: &CapabilityKey) -> Result<(), Failure> {
     tx.config()?;
     let before = ChunkKeys::read(tx.view())?;
     if key.number < before.next_number() {
@@ -77,8 +76,7 @@ pub(crate) fn rotate(tx: &mut Tx<'_>, now: Timestamp, key: &CapabilityKey) -> Re
     }
     let dropped = before.retired(now).max((before.0.len() + 1).saturating_sub(KEYS_MAX));
     let keys = before.0.into_iter().skip(dropped).chain([(key.clone(), now)]).collect();
-    tx.put(ChunkKeysRow::key(), &ChunkKeysRow(keys))?;
-    Ok(Reply::Done)
+    Ok(tx.put(ChunkKeysRow::key(), &ChunkKeysRow(keys))?)
 }
 
 #[cfg(test)]

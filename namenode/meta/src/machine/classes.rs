@@ -11,7 +11,6 @@ use dfs_proto::placement::Rule;
 use dfs_proto::{ChunkId, ErrorKind, InodeId, NodeId};
 use serde::{Deserialize, Serialize};
 
-use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::usage::shifted;
 use crate::machine::{rules, stripes};
@@ -35,7 +34,7 @@ pub enum ClassCommand {
 }
 
 /// `Command::SetClass`.
-pub(crate) fn set(tx: &mut Tx<'_>, chunks: &[ChunkId], class: Option<&Class>) -> Result<Reply, Failure> {
+pub(crate) fn set(tx: &mut Tx<'_>, chunks: &[ChunkId], class: Option<&Class>) -> Result<(), Failure> {
     require_rules(tx)?;
     require_batch(chunks.len())?;
     require_valid(class)?;
@@ -47,7 +46,7 @@ pub(crate) fn set(tx: &mut Tx<'_>, chunks: &[ChunkId], class: Option<&Class>) ->
             }
         }
     }
-    Ok(Reply::Done)
+    Ok(())
 }
 
 /// No policy reaches the parity and the deleted members of a stripe, so they have the class of the first member that a
@@ -66,14 +65,13 @@ fn followers(view: &dyn View, chunk: ChunkId) -> Result<Vec<ChunkId>, Fault> {
 }
 
 /// `Command::Classes`.
-pub(crate) fn apply(tx: &mut Tx<'_>, command: &ClassCommand) -> Result<Reply, Failure> {
+pub(crate) fn apply(tx: &mut Tx<'_>, command: &ClassCommand) -> Result<(), Failure> {
     require_rules(tx)?;
     match command {
-        ClassCommand::Label { node, labels } => label(tx, *node, labels)?,
-        ClassCommand::Review { node } => review(tx, *node)?,
-        ClassCommand::Settle { class, chunks } => settle(tx, class, chunks)?,
+        ClassCommand::Label { node, labels } => label(tx, *node, labels),
+        ClassCommand::Review { node } => Ok(review(tx, *node)?),
+        ClassCommand::Settle { class, chunks } => settle(tx, class, chunks),
     }
-    Ok(Reply::Done)
 }
 
 fn label(tx: &mut Tx<'_>, node: NodeId, labels: &[VolumeLabel]) -> Result<(), Failure> {

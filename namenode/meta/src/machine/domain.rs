@@ -30,7 +30,6 @@ pub(crate) use self::limits::{Check, refusal, require_one_quota};
 use self::members::Update;
 pub(crate) use self::members::{charge_of, inherited, inherited_counting, trash_entry};
 pub(crate) use self::restricted::{Move, admit_journal, admit_move};
-use crate::machine::command::Reply;
 use crate::machine::lifecycle::{self, Reviewed};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{delegated, junctions, removal, rules, tree};
@@ -121,7 +120,7 @@ pub(crate) fn settle(tx: &mut Tx<'_>, check: Check) -> Result<(), Failure> {
     update.finish(tx, check)
 }
 
-pub(crate) fn apply(tx: &mut Tx<'_>, command: &DomainCommand) -> Result<Reply, Failure> {
+pub(crate) fn apply(tx: &mut Tx<'_>, command: &DomainCommand) -> Result<(), Failure> {
     tx.config()?;
     match command {
         DomainCommand::Enable => _ = enable(tx)?,
@@ -142,7 +141,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &DomainCommand) -> Result<Reply, F
             update.finish(tx, Check::Never)?;
         }
     }
-    Ok(Reply::Done)
+    Ok(())
 }
 
 fn enable(tx: &mut Tx<'_>) -> Result<QuotaDomainsRow, Fault> {

@@ -6,7 +6,7 @@ use dfs_proto::msg::groups::{GROUP_INODES, GROUPS_MAX, GroupEntry, GroupId};
 use dfs_proto::{ErrorKind, InodeId, NodeId, WireError};
 use serde::{Deserialize, Serialize};
 
-use crate::machine::command::{Command, Reply};
+use crate::machine::command::Command;
 use crate::machine::history::protection;
 use crate::machine::rules;
 use crate::machine::tx::{Failure, Tx, refuse, settle};
@@ -39,7 +39,7 @@ impl From<GroupsCommand> for Command {
     }
 }
 
-pub(crate) fn apply(tx: &mut Tx<'_>, command: &GroupsCommand) -> Result<Reply, Failure> {
+pub(crate) fn apply(tx: &mut Tx<'_>, command: &GroupsCommand) -> Result<(), Failure> {
     match command {
         GroupsCommand::Assign(_) if tx.config.is_some() => {
             return Err(refuse(ErrorKind::Exists, "the group is already initialised"));
@@ -48,7 +48,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &GroupsCommand) -> Result<Reply, F
         GroupsCommand::Put(entry) => put(tx, entry)?,
         GroupsCommand::Remove { group, is_lost } => removal::apply(tx, *group, *is_lost)?,
     }
-    Ok(Reply::Done)
+    Ok(())
 }
 
 fn put(tx: &mut Tx<'_>, entry: &GroupEntry) -> Result<(), Failure> {

@@ -6,7 +6,6 @@ use dfs_proto::msg::write_behind::LossReport;
 use dfs_proto::{NodeId, SessionId};
 use serde::{Deserialize, Serialize};
 
-use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx};
 use crate::state::rows::losses::{LossRow, losses};
 
@@ -91,7 +90,7 @@ fn row_for<'a>(list: &'a mut LossList, of: &MountSession) -> &'a mut LossRow {
     })
 }
 
-pub(crate) fn apply(tx: &mut Tx<'_>, command: &LossCommand) -> Result<Reply, Failure> {
+pub(crate) fn apply(tx: &mut Tx<'_>, command: &LossCommand) -> Result<(), Failure> {
     let before = losses(tx.view())?;
     let mut after = before.clone();
     command.change(&mut after);
@@ -99,7 +98,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &LossCommand) -> Result<Reply, Fai
     for (session, row) in after.iter().filter(|(session, row)| before.get(session) != Some(row)) {
         tx.put(LossRow::key(*session), row)?;
     }
-    Ok(Reply::Done)
+    Ok(())
 }
 
 #[cfg(test)]

@@ -7,7 +7,6 @@
 use dfs_proto::limits::READDIR_PAGE_MAX;
 use dfs_proto::{FileKind, InodeId, Name};
 
-use crate::machine::command::Reply;
 use crate::machine::ops::trash;
 use crate::machine::tx::{Failure, Tx};
 use crate::state::rows::{
@@ -105,8 +104,8 @@ pub(crate) fn index_name(tx: &mut Tx<'_>, directory: InodeId, name: &Name) -> Re
 }
 
 /// `Command::IndexDirectory`.
-pub(crate) fn index_directory(tx: &mut Tx<'_>, directory: InodeId, names: &[Name]) -> Result<Reply, Failure> {
-    let Some(IndexedRow { through }) = begin(tx, directory)? else { return Ok(Reply::Done) };
+pub(crate) fn index_directory(tx: &mut Tx<'_>, directory: InodeId, names: &[Name]) -> Result<(), Failure> {
+    let Some(IndexedRow { through }) = begin(tx, directory)? else { return Ok(()) };
     for name in names.iter().take(READDIR_PAGE_MAX as usize) {
         index_name(tx, directory, name)?;
     }
@@ -115,8 +114,7 @@ pub(crate) fn index_directory(tx: &mut Tx<'_>, directory: InodeId, names: &[Name
         tx.put(ParentRow::key(entry.inode, directory, &entry.name), &ParentRow)?;
     }
     let row = page.get(PAGE - 1).map_or(IndexedRow::COMPLETE, |(cookie, _)| IndexedRow { through: *cookie });
-    tx.put(IndexedRow::key(directory), &row)?;
-    Ok(Reply::Done)
+    Ok(tx.put(IndexedRow::key(directory), &row)?)
 }
 
 /// Makes a directory an indexed one. `None` if there is no such directory.

@@ -3,11 +3,10 @@
 use dfs_proto::ErrorKind;
 use dfs_proto::msg::rates::{BYTES_PER_S_MIN, LIMITS_MAX, LimitChange, Resource};
 
-use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows::rates::{LimitsRow, rate_limits};
 
-pub(crate) fn apply(tx: &mut Tx<'_>, change: &LimitChange) -> Result<Reply, Failure> {
+pub(crate) fn apply(tx: &mut Tx<'_>, change: &LimitChange) -> Result<(), Failure> {
     let mut limits = rate_limits(tx.view())?;
     let rates = limits.0.entry(change.consumer).or_default();
     for (&resource, &per_s) in &change.per_s {
@@ -26,6 +25,5 @@ pub(crate) fn apply(tx: &mut Tx<'_>, change: &LimitChange) -> Result<Reply, Fail
             format!("at most {LIMITS_MAX} keys and users can have a limit"),
         ));
     }
-    tx.put(LimitsRow::key(), &LimitsRow(limits))?;
-    Ok(Reply::Done)
+    Ok(tx.put(LimitsRow::key(), &LimitsRow(limits))?)
 }

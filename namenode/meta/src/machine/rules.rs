@@ -7,7 +7,6 @@
 use dfs_proto::release::PREVIOUS_RULES;
 use dfs_proto::{ErrorKind, codec};
 
-use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{dedup, groups, links};
 use crate::state::rows::forming::FormedRow;
@@ -74,7 +73,7 @@ pub(crate) fn require(tx: &Tx<'_>, rules: u32) -> Result<(), Failure> {
     }
 }
 
-pub(crate) fn set(tx: &mut Tx<'_>, rules: u32) -> Result<Reply, Failure> {
+pub(crate) fn set(tx: &mut Tx<'_>, rules: u32) -> Result<(), Failure> {
     tx.config()?;
     if rules > NEWEST {
         // Continuing under other rules than the rest of the group would corrupt the state.
@@ -96,7 +95,7 @@ pub(crate) fn set(tx: &mut Tx<'_>, rules: u32) -> Result<Reply, Failure> {
             links::build(tx)?;
         }
     }
-    Ok(Reply::Done)
+    Ok(())
 }
 
 #[cfg(test)]

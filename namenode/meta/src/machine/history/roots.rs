@@ -29,7 +29,7 @@ pub(super) fn take(
     }
     let row = SnapshotRow { name: name.clone(), taken: tx.now, mark, late: flush.late };
     if directory == InodeId::ROOT {
-        return snapshot::take(tx, &row, flush.anyway).map(drop);
+        return snapshot::take(tx, &row, flush.anyway);
     }
     if let Some(RootNameRow(existing)) = tx.get(&RootNameRow::key(directory, name))? {
         return match rows::snapshot(tx.view(), existing)?.is_some_and(|existing| existing.mark == mark) {

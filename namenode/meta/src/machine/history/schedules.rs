@@ -195,7 +195,7 @@ pub(crate) fn expire(tx: &mut Tx<'_>, directory: InodeId) -> Result<(), Failure>
     for (_, (id, row)) in own.iter().enumerate().filter(|(position, _)| !kept.contains(position)) {
         match directory {
             _ if tx.get(&ProtectionRow::key((directory, *id)))?.is_some() => {}
-            InodeId::ROOT => drop(snapshot::remove(tx, tx.now, &row.name)?),
+            InodeId::ROOT => snapshot::remove(tx, tx.now, &row.name)?,
             _ => roots::remove(tx, directory, *id, &row.name)?,
         }
     }

@@ -100,7 +100,7 @@ pub(crate) fn inherit(tx: &mut Tx<'_>, junction: JunctionId, policy: &Policy) ->
     let mut row = tx.get(&TargetRow::key(junction))?.ok_or_else(|| missing(junction))?;
     row.inherited.policy = policy.clone();
     tx.put(TargetRow::key(junction), &row)?;
-    domain::apply(tx, &DomainCommand::SetPolicy { directory: junction.target(), policy: row.own_policy }).map(drop)
+    domain::apply(tx, &DomainCommand::SetPolicy { directory: junction.target(), policy: row.own_policy })
 }
 
 pub(super) fn missing(junction: JunctionId) -> Failure {

@@ -7,7 +7,6 @@ use dfs_proto::msg::node::Piece;
 use dfs_proto::{ChunkId, Epoch, ErrorKind, Extent, InodeId, NodeId};
 
 use crate::machine::chunks;
-use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::usage::Usage;
 use crate::state::extents;
@@ -19,7 +18,7 @@ pub(crate) fn begin(
     sources: &[(ChunkId, Epoch)],
     pieces: &[Piece],
     nodes: &[NodeId],
-) -> Result<Reply, Failure> {
+) -> Result<(), Failure> {
     let under_way = rows::compactions(tx.view())?;
     let mut found = Vec::with_capacity(sources.len());
     for (i, (chunk, epoch)) in sources.iter().enumerate() {
@@ -65,8 +64,7 @@ pub(crate) fn begin(
         crate::machine::classes::inherit(tx, *first, chunk)?;
     }
     let compaction = CompactionRow { sources: sources.to_vec(), pieces: pieces.to_vec() };
-    tx.put(CompactionRow::key(chunk), &compaction)?;
-    Ok(Reply::Done)
+    Ok(tx.put(CompactionRow::key(chunk), &compaction)?)
 }
 
 /// A chunk that can be the source of a compaction.
@@ -95,7 +93,7 @@ fn check_nodes(tx: &Tx<'_>, nodes: &[NodeId], target: u8) -> Result<(), Failure>
     Ok(())
 }
 
-pub(crate) fn relocate(tx: &mut Tx<'_>, chunk: ChunkId, extents: &[(InodeId, u64)]) -> Result<Reply, Failure> {
+pub(crate) fn relocate(tx: &mut Tx<'_>, chunk: ChunkId, extents: &[(InodeId, u64)]) -> Result<(), Failure> {
     if extents.len() > RANGE_EXTENTS_MAX {
         return Err(refuse(ErrorKind::Malformed, "too many extents in one command"));
     }
@@ -124,7 +122,7 @@ pub(crate) fn relocate(tx: &mut Tx<'_>, chunk: ChunkId, extents: &[(InodeId, u64
     }
     usage.ignore_losses();
     usage.settle(tx)?;
-    Ok(Reply::Done)
+    Ok(())
 }
 
 /// The file's extent that ends at `end`, and the extents with the same bytes in the new chunk.
@@ -160,14 +158,14 @@ fn relocate_one(
     Ok(())
 }
 
-pub(crate) fn end(tx: &mut Tx<'_>, chunk: ChunkId) -> Result<Reply, Failure> {
+pub(crate) fn end(tx: &mut Tx<'_>, chunk: ChunkId) -> Result<(), Failure> {
     if let Some(row) = rows::chunk(tx.view(), chunk)?.filter(|row| row.state == ChunkState::Compacting) {
         chunks::forget_compaction(tx, chunk, &row)?;
     }
     if rows::compaction(tx.view(), chunk)?.is_some() {
         tx.delete(CompactionRow::key(chunk));
     }
-    Ok(Reply::Done)
+    Ok(())
 }
 
 /// Maps the bytes of the sources to their offsets in the new chunk.

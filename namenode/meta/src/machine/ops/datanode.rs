@@ -7,11 +7,10 @@ use dfs_proto::msg::admin::{AdminState, Balance};
 use dfs_proto::{ErrorKind, NodeId};
 
 use crate::machine::admin_state;
-use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows::{self, AdminStateRow, BalanceRow, DatanodeRow};
 
-pub(crate) fn put(tx: &mut Tx<'_>, node: NodeId, addr: SocketAddr) -> Result<Reply, Failure> {
+pub(crate) fn put(tx: &mut Tx<'_>, node: NodeId, addr: SocketAddr) -> Result<(), Failure> {
     tx.config()?;
     if let AdminState::Removed { .. } = rows::admin_state(tx.view(), node)? {
         return Err(refuse(ErrorKind::Forbidden, admin_state::removed(node)));
@@ -20,7 +19,7 @@ pub(crate) fn put(tx: &mut Tx<'_>, node: NodeId, addr: SocketAddr) -> Result<Rep
     if rows::datanode(tx.view(), node)? != Some(row) {
         tx.put(DatanodeRow::key(node), &row)?;
     }
-    Ok(Reply::Done)
+    Ok(())
 }
 
 /// `before` is the state that the proposer saw, so the second of two concurrent changes is refused.
@@ -29,7 +28,7 @@ pub(crate) fn set_admin_state(
     node: NodeId,
     before: AdminState,
     after: AdminState,
-) -> Result<Reply, Failure> {
+) -> Result<(), Failure> {
     if rows::datanode(tx.view(), node)?.is_none() {
         return Err(refuse(ErrorKind::NotFound, format!("no such datanode: {node}")));
     }
@@ -51,10 +50,10 @@ pub(crate) fn set_admin_state(
     if let AdminState::Removed { .. } = after {
         tx.delete(DatanodeRow::key(node));
     }
-    Ok(Reply::Done)
+    Ok(())
 }
 
-pub(crate) fn set_balance(tx: &mut Tx<'_>, balance: Balance) -> Result<Reply, Failure> {
+pub(crate) fn set_balance(tx: &mut Tx<'_>, balance: Balance) -> Result<(), Failure> {
     tx.config()?;
     if !(1..=BALANCE_POINTS_MAX).contains(&balance.points) {
         let message = format!(
@@ -63,8 +62,7 @@ pub(crate) fn set_balance(tx: &mut Tx<'_>, balance: Balance) -> Result<Reply, Fa
         );
         return Err(refuse(ErrorKind::InvalidArgument, message));
     }
-    tx.put(BalanceRow::key(), &BalanceRow(balance))?;
-    Ok(Reply::Done)
+    Ok(tx.put(BalanceRow::key(), &BalanceRow(balance))?)
 }
 
 #[cfg(test)]

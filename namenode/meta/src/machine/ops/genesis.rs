@@ -3,7 +3,6 @@
 use dfs_proto::limits::REPLICATION_MAX;
 use dfs_proto::{CapabilityKey, ClusterId, ErrorKind, InodeId, Timestamp};
 
-use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows::{self, CapabilityKeys, Config, InodeRow};
 
@@ -22,7 +21,7 @@ pub(crate) fn apply(
     min_copies: u8,
     lease_ms: u64,
     key: &CapabilityKey,
-) -> Result<Reply, Failure> {
+) -> Result<(), Failure> {
     if tx.config.is_some() {
         return Err(refuse(ErrorKind::Exists, "the cluster is already initialised"));
     }
@@ -40,10 +39,10 @@ pub(crate) fn apply(
     let root = InodeRow::empty_directory(InodeId::ROOT, ROOT_MODE, 0, now);
     tx.put(InodeRow::key(InodeId::ROOT), &root)?;
     tx.totals.counts.directories = 1;
-    Ok(Reply::Done)
+    Ok(())
 }
 
-pub(crate) fn rotate_key(tx: &mut Tx<'_>, key: &CapabilityKey) -> Result<Reply, Failure> {
+pub(crate) fn rotate_key(tx: &mut Tx<'_>, key: &CapabilityKey) -> Result<(), Failure> {
     tx.config()?;
     let CapabilityKeys(mut keys) = rows::capability_keys(tx.view())?;
     if keys.last().is_some_and(|newest| newest.number >= key.number) {
@@ -51,8 +50,7 @@ pub(crate) fn rotate_key(tx: &mut Tx<'_>, key: &CapabilityKey) -> Result<Reply, 
     }
     keys.push(key.clone());
     keys.drain(..keys.len().saturating_sub(KEYS_MAX));
-    tx.put(CapabilityKeys::key(), &CapabilityKeys(keys))?;
-    Ok(Reply::Done)
+    Ok(tx.put(CapabilityKeys::key(), &CapabilityKeys(keys))?)
 }
 
 #[cfg(test)]

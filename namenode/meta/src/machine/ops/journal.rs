@@ -6,7 +6,7 @@ use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::{Caller, ChunkId, ErrorKind, Extent, InodeId, NodeId, SessionId, Timestamp};
 
 use crate::machine::apply::Client;
-use crate::machine::command::{Event, Reply};
+use crate::machine::command::Event;
 use crate::machine::ops::commit::{self, FileChange};
 use crate::machine::ops::lease;
 use crate::machine::tx::{Failure, Tx, refuse};
@@ -47,9 +47,9 @@ pub fn leased_journal(view: &dyn View, inode: InodeId) -> Result<Option<JournalR
 
 /// Takes a leased journal from its session, which can then neither commit to the file, seal the chunk nor end the journal.
 /// The leader replays it like that of an ended session.
-pub(crate) fn revoke(tx: &mut Tx<'_>, inode: InodeId, chunk: ChunkId) -> Result<Reply, Failure> {
+pub(crate) fn revoke(tx: &mut Tx<'_>, inode: InodeId, chunk: ChunkId) -> Result<(), Failure> {
     let Some(JournalRow { session, .. }) = leased_journal(tx.view(), inode)?.filter(|row| row.chunk == chunk) else {
-        return Ok(Reply::Done);
+        return Ok(());
     };
     let revoked = SessionId(session.0 | JournalRow::REVOKED);
     lease::fence(tx, session, inode)?;
@@ -60,7 +60,7 @@ pub(crate) fn revoke(tx: &mut Tx<'_>, inode: InodeId, chunk: ChunkId) -> Result<
         tx.put(SessionChunkRow::key(revoked, chunk), &SessionChunkRow)?;
     }
     tx.event(Event::JournalLeft);
-    Ok(Reply::Done)
+    Ok(())
 }
 
 /// Ends the journal of a deleted file.
@@ -93,7 +93,7 @@ pub(crate) struct RollForward<'a> {
 impl RollForward<'_> {
     /// Ends the journal. If its chunk is open, it is sealed after the last extent, on all of its datanodes. Replicas
     /// that have less are later found to be short, and repaired.
-    pub fn apply(&self, tx: &mut Tx<'_>, now: Timestamp) -> Result<Reply, Failure> {
+    pub fn apply(&self, tx: &mut Tx<'_>, now: Timestamp) -> Result<(), Failure> {
         let &RollForward { inode, chunk, version, extents, mtime } = self;
         let journal = rows::journal(tx.view(), inode)?.filter(|journal| journal.chunk == chunk);
         let Some(JournalRow { session, .. }) = journal else {
@@ -125,7 +125,7 @@ impl RollForward<'_> {
             chunks::seal(tx, chunk, row, replicas)?;
         }
         tx.delete(JournalRow::key(inode));
-        Ok(Reply::Done)
+        Ok(())
     }
 }
 

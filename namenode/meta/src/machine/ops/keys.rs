@@ -5,7 +5,6 @@ use dfs_proto::msg::keys::{CERTIFICATE_MAX, KEY_NAME_MAX, KeyInfo, Renewal, Scop
 use dfs_proto::settings::Setting;
 use dfs_proto::{ErrorKind, InodeId, NodeId, Role, SnapshotId, Timestamp};
 
-use crate::machine::command::Reply;
 use crate::machine::scope::ancestors::is_foreign;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{rules, tree};
@@ -14,7 +13,7 @@ use crate::state::rows::{self, KeyGroupsRow, KeyRow, KeyStartRow, RenewalRow, Sc
 /// The first rules under which a key can have supplementary groups.
 const KEY_GROUPS_RULES: u32 = 9;
 
-pub(crate) fn register(tx: &mut Tx<'_>, key: &KeyInfo) -> Result<Reply, Failure> {
+pub(crate) fn register(tx: &mut Tx<'_>, key: &KeyInfo) -> Result<(), Failure> {
     tx.config()?;
     let invalid = |text: &str| Err(refuse(ErrorKind::InvalidArgument, text));
     if key.name.is_empty() || key.name.len() > KEY_NAME_MAX || key.subtree_path.len() > PATH_MAX {
@@ -27,7 +26,7 @@ pub(crate) fn register(tx: &mut Tx<'_>, key: &KeyInfo) -> Result<Reply, Failure>
         return invalid("only client keys and unrestricted administrator keys can be recorded");
     }
     match rows::key_info(tx.view(), key.id)? {
-        Some(known) if known == *key => return Ok(Reply::Done),
+        Some(known) if known == *key => return Ok(()),
         Some(_) => return Err(refuse(ErrorKind::Exists, format!("another key has the ID {}", key.id))),
         None => {}
     }
@@ -77,28 +76,23 @@ pub(crate) fn begin_history(tx: &mut Tx<'_>, key: NodeId) -> Result<(), Failure>
     Ok(tx.put(KeyStartRow::key(key), &KeyStartRow { first_snapshot, at: tx.now })?)
 }
 
-pub(crate) fn record(tx: &mut Tx<'_>, key: &KeyInfo) -> Result<Reply, Failure> {
+pub(crate) fn record(tx: &mut Tx<'_>, key: &KeyInfo) -> Result<(), Failure> {
     tx.put(KeyRow::key(key.id), &KeyRow(key.clone()))?;
     if is_restricted(key.id) {
         tx.put(ScopedRow::key(), &ScopedRow)?;
         tx.scoped = true;
     }
-    Ok(Reply::Done)
-}
-
-pub(crate) fn open_history(tx: &mut Tx<'_>, key: NodeId) -> Reply {
-    tx.delete(KeyStartRow::key(key));
-    Reply::Done
+    Ok(())
 }
 
 /// Keeps the certificate that lasts longest. Its holder verifies it before using it.
-pub(crate) fn publish(tx: &mut Tx<'_>, renewal: &Renewal) -> Result<Reply, Failure> {
+pub(crate) fn publish(tx: &mut Tx<'_>, renewal: &Renewal) -> Result<(), Failure> {
     check_certificate(tx, renewal.id, &renewal.pem)?;
     if rows::renewal(tx.view(), renewal.id)?.is_none_or(|known| known.expires < renewal.expires) {
         tx.put(RenewalRow::key(renewal.id), &RenewalRow(renewal.clone()))?;
         extend(tx, renewal.id, renewal.expires)?;
     }
-    Ok(Reply::Done)
+    Ok(())
 }
 
 pub(super) fn check_certificate(tx: &mut Tx<'_>, id: NodeId, pem: &str) -> Result<(), Failure> {

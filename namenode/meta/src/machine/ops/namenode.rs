@@ -2,12 +2,11 @@
 
 use dfs_proto::{ErrorKind, NodeId};
 
-use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows::{self, NamenodeIdRow, NamenodeIds};
 
 /// Binds `node` to `disk`. Repeating the command for the same disk does nothing.
-pub(crate) fn admit(tx: &mut Tx<'_>, node: NodeId, disk: u64) -> Result<Reply, Failure> {
+pub(crate) fn admit(tx: &mut Tx<'_>, node: NodeId, disk: u64) -> Result<(), Failure> {
     tx.config()?;
     let NamenodeIds(mut ids) = rows::namenode_ids(tx.view())?;
     match ids.iter().find(|row| row.node == node) {
@@ -19,16 +18,15 @@ pub(crate) fn admit(tx: &mut Tx<'_>, node: NodeId, disk: u64) -> Result<Reply, F
             let text = format!("namenode {node} is registered to a different disk, and its ID cannot be reused");
             return Err(refuse(ErrorKind::InvalidArgument, text));
         }
-        Some(_) => return Ok(Reply::Done),
+        Some(_) => return Ok(()),
         None => ids.push(NamenodeIdRow { node, disk, retired: false }),
     }
     ids.sort_unstable_by_key(|row| row.node);
-    tx.put(NamenodeIds::key(), &NamenodeIds(ids))?;
-    Ok(Reply::Done)
+    Ok(tx.put(NamenodeIds::key(), &NamenodeIds(ids))?)
 }
 
 /// Retires `node` for good, whether or not it was ever admitted.
-pub(crate) fn retire(tx: &mut Tx<'_>, node: NodeId) -> Result<Reply, Failure> {
+pub(crate) fn retire(tx: &mut Tx<'_>, node: NodeId) -> Result<(), Failure> {
     tx.config()?;
     let NamenodeIds(mut ids) = rows::namenode_ids(tx.view())?;
     match ids.iter_mut().find(|row| row.node == node) {
@@ -36,8 +34,7 @@ pub(crate) fn retire(tx: &mut Tx<'_>, node: NodeId) -> Result<Reply, Failure> {
         None => ids.push(NamenodeIdRow { node, disk: 0, retired: true }),
     }
     ids.sort_unstable_by_key(|row| row.node);
-    tx.put(NamenodeIds::key(), &NamenodeIds(ids))?;
-    Ok(Reply::Done)
+    Ok(tx.put(NamenodeIds::key(), &NamenodeIds(ids))?)
 }
 
 #[cfg(test)]

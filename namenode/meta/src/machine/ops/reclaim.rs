@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use dfs_proto::{FileKind, InodeId, SessionId};
 
-use crate::machine::command::{Event, Reply};
+use crate::machine::command::Event;
 use crate::machine::ops::{delegate, journal, lease, lock};
 use crate::machine::tx::{Failure, Tx};
 use crate::machine::usage::{Usage, shifted};
@@ -19,7 +19,7 @@ const AT_ONCE_MAX: usize = 64;
 
 /// Deletes at most `extents_max` extents and extended attributes of queued inodes in total, and the inodes that have
 /// none left. Skips inodes that are not in the queue.
-pub(crate) fn apply(tx: &mut Tx<'_>, inodes: &[InodeId], extents_max: u32) -> Result<Reply, Failure> {
+pub(crate) fn apply(tx: &mut Tx<'_>, inodes: &[InodeId], extents_max: u32) -> Result<(), Failure> {
     let mut left = extents_max as usize;
     for inode in inodes {
         let Some(row) = rows::inode(tx.view(), *inode)?.filter(|row| row.orphan == Some(RECLAIM_QUEUE)) else {
@@ -30,7 +30,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, inodes: &[InodeId], extents_max: u32) -> Re
             break;
         }
     }
-    Ok(Reply::Done)
+    Ok(())
 }
 
 /// Keeps an unlinked inode for `holders`, the sessions that have or may have it open. There is at least one.

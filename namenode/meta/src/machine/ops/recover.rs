@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 
 use dfs_proto::{ChunkId, Epoch, NodeId, SessionId};
 
-use crate::machine::command::Reply;
 use crate::machine::ops::{expired, lock, namenode, session};
 use crate::machine::tx::{Failure, Tx};
 use crate::machine::{feed, groups, rules};
@@ -23,7 +22,7 @@ const INODES_PASSED_OVER: u64 = 1 << 28;
 pub const EPOCHS_PASSED_OVER: u64 = 1 << 10;
 
 /// Retires all namenodes but the `survivor`: those in the rows, and `others`.
-pub(crate) fn apply(tx: &mut Tx<'_>, survivor: NodeId, others: &[NodeId]) -> Result<Reply, Failure> {
+pub(crate) fn apply(tx: &mut Tx<'_>, survivor: NodeId, others: &[NodeId]) -> Result<(), Failure> {
     tx.config()?;
     let NamenodeIds(known) = rows::namenode_ids(tx.view())?;
     let all: BTreeSet<NodeId> = known.iter().map(|row| row.node).chain(others.iter().copied()).collect();
@@ -36,7 +35,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, survivor: NodeId, others: &[NodeId]) -> Res
         tx.put(SafeModeRow::key(), &SafeModeRow { backup: String::new(), taken: tx.now })?;
         crate::machine::backup::credentials::disable(tx)?;
     }
-    Ok(Reply::Done)
+    Ok(())
 }
 
 /// An epoch above any that the lost namenodes gave to an open chunk, and at least `floor`.

@@ -6,7 +6,7 @@ use dfs_proto::InodeId;
 use dfs_proto::msg::meta::OpReply;
 
 use crate::machine::apply::Client;
-use crate::machine::command::{HolderChange, Reply};
+use crate::machine::command::HolderChange;
 use crate::machine::ops::reclaim;
 use crate::machine::tx::{Failure, Tx};
 use crate::state::rows::{self, RECLAIM_QUEUE};
@@ -24,7 +24,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, inodes: &[InodeId]) ->
 }
 
 /// Records what the leader has learned about the sessions that have unlinked inodes open.
-pub(crate) fn change_holders(tx: &mut Tx<'_>, changes: &[HolderChange]) -> Result<Reply, Failure> {
+pub(crate) fn change_holders(tx: &mut Tx<'_>, changes: &[HolderChange]) -> Result<(), Failure> {
     for change in changes {
         // An inode without a holder is deleted, or has a name.
         let holders = rows::holders(tx.view(), change.inode, 1)?;
@@ -43,7 +43,7 @@ pub(crate) fn change_holders(tx: &mut Tx<'_>, changes: &[HolderChange]) -> Resul
             reclaim::leave(tx, change.inode, *session, changes.len() <= TAKEN_APART_MAX)?;
         }
     }
-    Ok(Reply::Done)
+    Ok(())
 }
 
 #[cfg(test)]

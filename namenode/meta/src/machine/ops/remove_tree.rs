@@ -7,7 +7,7 @@ use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name, Timestamp};
 
 use crate::machine::apply::{Client, Knowledge};
-use crate::machine::command::{Pruned, Reply};
+use crate::machine::command::Pruned;
 use crate::machine::delegated::{self, Touched};
 use crate::machine::history::{snapshottable, tombstones};
 use crate::machine::ops::{rmdir, trash, unlink};
@@ -69,8 +69,8 @@ pub(crate) fn prune(
     top: InodeId,
     entries: &[Pruned],
     last: bool,
-) -> Result<Reply, Failure> {
-    let Some(mut removal) = tx.get(&RemovalRow::key(top))? else { return Ok(Reply::Done) };
+) -> Result<(), Failure> {
+    let Some(mut removal) = tx.get(&RemovalRow::key(top))? else { return Ok(()) };
     tx.uid = removal.caller.uid;
     let has_moved = rows::migration::copy_of(tx.view(), top)?.is_some();
     let mut checked = None;
@@ -81,7 +81,7 @@ pub(crate) fn prune(
                 continue;
             }
             if !may_list(tx, &removal, top, entry.parent)? {
-                return reattach(tx, now, top, &removal).map(|()| Reply::Done);
+                return reattach(tx, now, top, &removal);
             }
             checked = Some(entry.parent);
         }
@@ -96,7 +96,7 @@ pub(crate) fn prune(
                     migration::mark_orphan(tx, top, entry.inode)?;
                 }
             }
-            Err(_) => return reattach(tx, now, top, &removal).map(|()| Reply::Done),
+            Err(_) => return reattach(tx, now, top, &removal),
         }
     }
     tx.put(RemovalRow::key(top), &removal)?;
@@ -104,7 +104,7 @@ pub(crate) fn prune(
         end(tx, top)?;
         dispose(tx, (removal.parent, &removal.name), top, removal.skip_trash, now)?;
     }
-    Ok(Reply::Done)
+    Ok(())
 }
 
 /// Whether the caller may read and search every directory from `top` down to `directory`, which lies in `top`.

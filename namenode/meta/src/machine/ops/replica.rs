@@ -5,13 +5,12 @@ use std::collections::BTreeSet;
 use dfs_proto::msg::admin::AdminState;
 use dfs_proto::{ChunkId, Epoch, ErrorKind, NodeId};
 
-use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{admin_state, chunks, classes};
 use crate::state::rows::{self, AdminStateRow, ChunkRow};
 
 /// Adds a copy on `node` that was verified against `epoch` and `len`, if the chunk still has those.
-pub(crate) fn add(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, len: u32, node: NodeId) -> Result<Reply, Failure> {
+pub(crate) fn add(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, len: u32, node: NodeId) -> Result<(), Failure> {
     let Some(row) = rows::chunk(tx.view(), chunk)? else {
         return Err(refuse(ErrorKind::Stale, format!("chunk {chunk} no longer exists")));
     };
@@ -42,13 +41,13 @@ pub(crate) fn add(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, len: u32, node:
         // The copy has replaced a damaged replica, perhaps on another volume.
         classes::make_pending(tx, chunk)?;
     }
-    Ok(Reply::Done)
+    Ok(())
 }
 
 /// The last replica always stays in the row, even if it is bad, because it shows where the remaining data is.
-pub(crate) fn drop(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, node: NodeId) -> Result<Reply, Failure> {
+pub(crate) fn drop(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, node: NodeId) -> Result<(), Failure> {
     let Some(row) = rows::chunk(tx.view(), chunk)?.filter(|row| row.replicas.contains(&node)) else {
-        return Ok(Reply::Done);
+        return Ok(());
     };
     require_sealed_at(&row, chunk, epoch)?;
     if row.replicas.len() == 1 {
@@ -57,18 +56,12 @@ pub(crate) fn drop(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, node: NodeId) 
     }
     chunks::drop_replica(tx, chunk, row, node)?;
     crate::machine::stripes::replica_dropped(tx, chunk)?;
-    Ok(Reply::Done)
+    Ok(())
 }
 
 /// Truncates the chunk before the bytes that no disk has. The replicas must be those that the proposer has judged,
 /// because one that was added since may have the end.
-pub(crate) fn cut(
-    tx: &mut Tx<'_>,
-    chunk: ChunkId,
-    epoch: Epoch,
-    len: u32,
-    replicas: &[NodeId],
-) -> Result<Reply, Failure> {
+pub(crate) fn cut(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, len: u32, replicas: &[NodeId]) -> Result<(), Failure> {
     let Some(row) = rows::chunk(tx.view(), chunk)? else {
         return Err(refuse(ErrorKind::Stale, format!("chunk {chunk} no longer exists")));
     };
@@ -86,7 +79,7 @@ pub(crate) fn cut(
         return Err(refuse(ErrorKind::NotPermitted, format!("chunk {chunk} is erasure-coded and cannot be shortened")));
     }
     chunks::cut(tx, chunk, epoch.next(), len)?;
-    Ok(Reply::Done)
+    Ok(())
 }
 
 fn require_sealed_at(row: &ChunkRow, chunk: ChunkId, epoch: Epoch) -> Result<(), Failure> {

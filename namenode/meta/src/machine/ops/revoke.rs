@@ -3,17 +3,16 @@
 use dfs_proto::limits::REVOKED_KEYS_MAX;
 use dfs_proto::{ErrorKind, NodeId};
 
-use crate::machine::command::Reply;
 use crate::machine::history::protection;
 use crate::machine::secrets;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows::{self, RevokedRow};
 
 /// A revocation is permanent, because no ID is given to a second key.
-pub(crate) fn apply(tx: &mut Tx<'_>, client: NodeId) -> Result<Reply, Failure> {
+pub(crate) fn apply(tx: &mut Tx<'_>, client: NodeId) -> Result<(), Failure> {
     tx.config()?;
     let mut revoked = rows::revoked(tx.view())?;
-    let Err(place) = revoked.binary_search(&client) else { return Ok(Reply::Done) };
+    let Err(place) = revoked.binary_search(&client) else { return Ok(()) };
     protection::require_revocable(tx.view(), client)?;
     if revoked.len() >= REVOKED_KEYS_MAX {
         let message = format!("the limit of {REVOKED_KEYS_MAX} revoked certificates has been reached");
@@ -21,8 +20,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: NodeId) -> Result<Reply, Failure> {
     }
     revoked.insert(place, client);
     tx.put(RevokedRow::key(), &RevokedRow(revoked))?;
-    secrets::record_revocation(tx, client)?;
-    Ok(Reply::Done)
+    secrets::record_revocation(tx, client)
 }
 
 #[cfg(test)]

@@ -5,7 +5,6 @@ use dfs_proto::{ErrorKind, NodeId};
 use serde::{Deserialize, Serialize};
 
 use super::keys;
-use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows::rotation::{self, CertificateRow, ReportRow, RootsRow};
 
@@ -17,7 +16,7 @@ pub enum RotationCommand {
     Report(NodeId, Generations),
 }
 
-pub(crate) fn apply(tx: &mut Tx<'_>, command: &RotationCommand) -> Result<Reply, Failure> {
+pub(crate) fn apply(tx: &mut Tx<'_>, command: &RotationCommand) -> Result<(), Failure> {
     tx.config()?;
     match command {
         RotationCommand::Roots(new) => {
@@ -38,7 +37,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &RotationCommand) -> Result<Reply,
             tx.put(ReportRow::key(*id), &ReportRow(*id, highest))?;
         }
     }
-    Ok(Reply::Done)
+    Ok(())
 }
 
 #[cfg(test)]

@@ -54,7 +54,7 @@ pub(crate) fn close(tx: &mut Tx<'_>, session: SessionId) -> Result<OpReply, Fail
 
 /// Ends sessions that were not renewed. Skips those that have ended already, and those with a journal, which
 /// `ReplaySession` ends.
-pub(crate) fn expire(tx: &mut Tx<'_>, sessions: &[SessionId]) -> Result<Reply, Failure> {
+pub(crate) fn expire(tx: &mut Tx<'_>, sessions: &[SessionId]) -> Result<(), Failure> {
     for session in sessions {
         if rows::session(tx.view(), *session)?.is_some() && open_journal(tx.view(), *session)?.is_none() {
             expired::keep(tx, *session)?;
@@ -62,7 +62,7 @@ pub(crate) fn expire(tx: &mut Tx<'_>, sessions: &[SessionId]) -> Result<Reply, F
         }
     }
     expired::forget_oldest(tx, expired::SESSIONS_MAX)?;
-    Ok(Reply::Done)
+    Ok(())
 }
 
 /// Seals the session's open chunks at their committed lengths, releases what it held, and deletes its replies. Journals

@@ -7,7 +7,6 @@ use dfs_proto::{Caller, ChunkId, ErrorKind, SessionId};
 use serde::{Deserialize, Serialize};
 
 use crate::machine::apply::Client;
-use crate::machine::command::Reply;
 use crate::machine::ops::{batch, session};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows::ChunkRow;
@@ -30,7 +29,7 @@ pub struct ReplaySession {
 }
 
 impl ReplaySession {
-    pub(crate) fn apply(&self, tx: &mut Tx<'_>) -> Result<Reply, Failure> {
+    pub(crate) fn apply(&self, tx: &mut Tx<'_>) -> Result<(), Failure> {
         let &ReplaySession { session, chunk, ref records } = self;
         let Some((journal, row)) = open_journal(tx.view(), session)?.filter(|(journal, _)| journal.chunk == chunk)
         else {

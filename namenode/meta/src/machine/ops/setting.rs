@@ -4,12 +4,11 @@ use dfs_proto::ErrorKind;
 use dfs_proto::placement::Rule;
 use dfs_proto::settings::Setting;
 
-use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows::{Config, DefaultsRow, SettingRow};
 
 /// Works before genesis too, where the logs of 0.6.0 and earlier have the settings of a new cluster.
-pub(crate) fn apply(tx: &mut Tx<'_>, setting: Setting, value: u64) -> Result<Reply, Failure> {
+pub(crate) fn apply(tx: &mut Tx<'_>, setting: Setting, value: u64) -> Result<(), Failure> {
     if !setting.allows(value) {
         return Err(refuse(ErrorKind::InvalidArgument, format!("{value} is not a valid value of {}", setting.key())));
     }
@@ -22,11 +21,10 @@ pub(crate) fn apply(tx: &mut Tx<'_>, setting: Setting, value: u64) -> Result<Rep
     if setting == Setting::ChangeFeedHours {
         crate::machine::feed::switch(tx, value > 0)?;
     }
-    tx.put(SettingRow::key(setting), &SettingRow(value))?;
-    Ok(Reply::Done)
+    Ok(tx.put(SettingRow::key(setting), &SettingRow(value))?)
 }
 
-fn change_default(tx: &mut Tx<'_>, setting: Setting, value: u8) -> Result<Reply, Failure> {
+fn change_default(tx: &mut Tx<'_>, setting: Setting, value: u8) -> Result<(), Failure> {
     let old = tx.config()?;
     let new = match setting {
         Setting::MinCopies => Config { min_copies: value, ..old },
@@ -45,7 +43,7 @@ fn change_default(tx: &mut Tx<'_>, setting: Setting, value: u8) -> Result<Reply,
     }
     tx.put(Config::key(), &new)?;
     tx.config = Some(new);
-    Ok(Reply::Done)
+    Ok(())
 }
 
 #[cfg(test)]

@@ -7,7 +7,6 @@ use dfs_proto::limits::{PRE_IMAGES_FORGOTTEN_MAX, SNAPSHOTS_MAX};
 use dfs_proto::msg::meta::Op;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name, SnapshotId, Timestamp};
 
-use crate::machine::command::Reply;
 use crate::machine::delegated::{self, Touched};
 use crate::machine::history::protection;
 use crate::machine::junctions::spans;
@@ -21,13 +20,13 @@ use crate::state::view::{Fault, Table, View};
 
 /// Refused as `Delegated` while a file has a journal, unless `anyway` is set, because the synced writes of such a file
 /// are not in its rows yet.
-pub(crate) fn take(tx: &mut Tx<'_>, wanted: &SnapshotRow, anyway: bool) -> Result<Reply, Failure> {
+pub(crate) fn take(tx: &mut Tx<'_>, wanted: &SnapshotRow, anyway: bool) -> Result<(), Failure> {
     tx.config()?;
     let SnapshotRow { name, taken, mark, .. } = wanted;
     let before = summary(tx)?;
     if rows::dentry(tx.view(), before.directory, name)?.is_some() {
         return match rows::snapshot_of(tx.view(), name, *mark)? {
-            Some(_) => Ok(Reply::Done),
+            Some(_) => Ok(()),
             None => Err(refuse(ErrorKind::Exists, format!("snapshot `{name}` already exists"))),
         };
     }
@@ -41,8 +40,7 @@ pub(crate) fn take(tx: &mut Tx<'_>, wanted: &SnapshotRow, anyway: bool) -> Resul
     let snapshot = next_number(tx, InodeId::ROOT, anyway)?;
     tree::insert(tx, before.directory, name, InodeId::ROOT.in_snapshot(snapshot), FileKind::Directory, *taken)?;
     record(tx, snapshot, wanted)?;
-    feed::snapshot_taken(tx, InodeId::ROOT, name)?;
-    Ok(Reply::Done)
+    Ok(feed::snapshot_taken(tx, InodeId::ROOT, name)?)
 }
 
 /// The snapshots that have names in `/.snapshots`, oldest first.
@@ -112,7 +110,7 @@ fn begin(tx: &mut Tx<'_>, now: Timestamp) -> Result<SnapshotsRow, Failure> {
     Ok(SnapshotsRow { last: none, count: 0, newest: none, directory, kept_bytes: 0, removed: 0, swept: 0 })
 }
 
-pub(crate) fn remove(tx: &mut Tx<'_>, now: Timestamp, name: &Name) -> Result<Reply, Failure> {
+pub(crate) fn remove(tx: &mut Tx<'_>, now: Timestamp, name: &Name) -> Result<(), Failure> {
     let missing = || refuse(ErrorKind::NotFound, format!("no such snapshot: `{name}`"));
     let before = tx.snapshots.ok_or_else(missing)?;
     let entry = rows::dentry(tx.view(), before.directory, name)?.ok_or_else(missing)?;
@@ -122,7 +120,7 @@ pub(crate) fn remove(tx: &mut Tx<'_>, now: Timestamp, name: &Name) -> Result<Rep
     })?;
     protection::require_unprotected(tx.view(), (InodeId::ROOT, snapshot), name)?;
     tree::remove(tx, before.directory, name, &entry, now)?;
-    release(tx, snapshot).map(|()| Reply::Done)
+    release(tx, snapshot)
 }
 
 /// Removes a snapshot that has lost its last name.
@@ -154,7 +152,7 @@ fn note(tx: &mut Tx<'_>, row: SnapshotsRow) -> Result<(), Fault> {
 
 /// Deletes pre-images. `keys` are keys of `Table::PreImages` that no snapshot needs. `swept` is the number of removed
 /// snapshots that are then fully cleaned up.
-pub(crate) fn forget(tx: &mut Tx<'_>, keys: &[Vec<u8>], swept: Option<u64>) -> Result<Reply, Failure> {
+pub(crate) fn forget(tx: &mut Tx<'_>, keys: &[Vec<u8>], swept: Option<u64>) -> Result<(), Failure> {
     if keys.len() > PRE_IMAGES_FORGOTTEN_MAX {
         return Err(refuse(ErrorKind::Malformed, "too many rows in one command"));
     }
@@ -181,7 +179,7 @@ pub(crate) fn forget(tx: &mut Tx<'_>, keys: &[Vec<u8>], swept: Option<u64>) -> R
         row.swept = row.swept.max(swept);
         pre_images::index::swept(tx, swept)?;
     }
-    Ok(Reply::Done)
+    Ok(())
 }
 
 /// Refuses what would change a snapshot, or the names of snapshots.

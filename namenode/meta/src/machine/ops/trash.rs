@@ -12,7 +12,6 @@ use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name, Timestamp};
 
 pub(crate) use self::keep::{Keeping, forget, has_kept_entries, is_old_enough, keep, record_bypassed, record_kept};
 use crate::machine::apply::{Client, Knowledge};
-use crate::machine::command::Reply;
 use crate::machine::delegated::{self, Touched};
 use crate::machine::ops::rmdir;
 use crate::machine::tx::{Failure, Tx, refuse};
@@ -21,7 +20,7 @@ use crate::state::rows::{self, Content, InodeRow, RECLAIM_QUEUE, TrashRow};
 use crate::state::view::Fault;
 
 /// Turns the trash on or off, or changes its retention time.
-pub(crate) fn set(tx: &mut Tx<'_>, now: Timestamp, wanted: Trash) -> Result<Reply, Failure> {
+pub(crate) fn set(tx: &mut Tx<'_>, now: Timestamp, wanted: Trash) -> Result<(), Failure> {
     tx.config()?;
     if wanted.keep_s > TRASH_KEEP_MAX_S {
         let message = format!("the trash can keep files for at most {} days", TRASH_KEEP_MAX_S / 86_400);
@@ -39,8 +38,7 @@ pub(crate) fn set(tx: &mut Tx<'_>, now: Timestamp, wanted: Trash) -> Result<Repl
     }
     let row = TrashRow { wanted, directory };
     tx.trash = Some(row);
-    tx.put(TrashRow::key(), &row)?;
-    Ok(Reply::Done)
+    Ok(tx.put(TrashRow::key(), &row)?)
 }
 
 /// Refuses to remove or rename the trash itself. The leader removes it when it is off and empty.
@@ -69,8 +67,8 @@ pub(crate) fn require_outside(tx: &Tx<'_>, parent: InodeId, row: &InodeRow) -> R
 }
 
 /// Purges these entries of the trash.
-pub(crate) fn empty(tx: &mut Tx<'_>, now: Timestamp, entries: &[(InodeId, Name)]) -> Result<Reply, Failure> {
-    let Some(trash) = directory(tx) else { return Ok(Reply::Done) };
+pub(crate) fn empty(tx: &mut Tx<'_>, now: Timestamp, entries: &[(InodeId, Name)]) -> Result<(), Failure> {
+    let Some(trash) = directory(tx) else { return Ok(()) };
     // The leader decides afterwards which sessions have these files open.
     let knowledge = Some(Knowledge::UNDECIDED);
     let client =
@@ -103,7 +101,7 @@ pub(crate) fn empty(tx: &mut Tx<'_>, now: Timestamp, entries: &[(InodeId, Name)]
             row.map_or(Ok(()), |row| tx.put(TrashRow::key(), &row))?;
         }
     }
-    Ok(Reply::Done)
+    Ok(())
 }
 
 /// `/.trash`, if there is one.

@@ -3,13 +3,12 @@
 use dfs_proto::{ChunkId, Epoch, ErrorKind, NodeId};
 
 use crate::machine::backup::retention;
-use crate::machine::command::Reply;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{chunks, classes, rules, stripes};
 use crate::state::rows::{self, ChunkRow};
 
 /// `Command::WriteOff`. A chunk that extents name stays as an empty one without replicas, so reading it fails at once.
-pub(crate) fn write_off(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, replicas: &[NodeId]) -> Result<Reply, Failure> {
+pub(crate) fn write_off(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, replicas: &[NodeId]) -> Result<(), Failure> {
     if !rules::hold(tx.view(), 6)? {
         return Err(refuse(ErrorKind::NotSupported, "accepting a loss needs a finalized upgrade"));
     }
@@ -18,11 +17,11 @@ pub(crate) fn write_off(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, replicas:
         return Err(refuse(ErrorKind::Stale, format!("chunk {chunk} has changed since it was found lost")));
     }
     stripes::forget(tx, chunk)?;
-    let Some(row) = rows::chunk(tx.view(), chunk)? else { return Ok(Reply::Done) };
+    let Some(row) = rows::chunk(tx.view(), chunk)? else { return Ok(()) };
     if row.live_bytes == 0 {
         retention::forget(tx, chunk)?;
         chunks::delete(tx, chunk, &row)?;
-        return Ok(Reply::Done);
+        return Ok(());
     }
     for node in replicas {
         let Some(row) = rows::chunk(tx.view(), chunk)? else { break };
@@ -33,5 +32,5 @@ pub(crate) fn write_off(tx: &mut Tx<'_>, chunk: ChunkId, epoch: Epoch, replicas:
     if let Some(row) = rows::chunk(tx.view(), chunk)? {
         chunks::record_attention(tx, chunk, &row)?;
     }
-    Ok(Reply::Done)
+    Ok(())
 }

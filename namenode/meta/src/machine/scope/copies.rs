@@ -98,7 +98,7 @@ fn rebind(tx: &mut Tx<'_>, id: NodeId, from: InodeId, to: InodeId) -> Result<(),
         Some(key) if key.scope.subtree == Some(to) => Ok(()),
         Some(key) if key.scope.subtree == Some(from) => {
             keys::require_subtree(tx, to)?;
-            keys::record(tx, &KeyInfo { scope: Scope { subtree: Some(to), ..key.scope }, ..key }).map(drop)
+            keys::record(tx, &KeyInfo { scope: Scope { subtree: Some(to), ..key.scope }, ..key })
         }
         _ => Err(refuse(ErrorKind::Stale, format!("directory {from} is not the subtree of key {id}"))),
     }

@@ -9,7 +9,7 @@ use dfs_proto::{ChunkId, Epoch, ErrorKind, NodeId};
 use super::{SET_CODING_MAX, StripeCommand, is_tight};
 use crate::machine::backup::retention::{self, Need, Pins, RETAINED_TARGET};
 use crate::machine::backup::{self};
-use crate::machine::command::{Event, Reply};
+use crate::machine::command::Event;
 use crate::machine::compactable::Purpose;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{chunks, rules};
@@ -23,7 +23,7 @@ use crate::state::view::{Fault, View};
 const DEAD_SHARE: u64 = 4;
 
 /// `Command::SetCoding`.
-pub(crate) fn set_coding(tx: &mut Tx<'_>, list: &[ChunkId], scheme: Option<Scheme>) -> Result<Reply, Failure> {
+pub(crate) fn set_coding(tx: &mut Tx<'_>, list: &[ChunkId], scheme: Option<Scheme>) -> Result<(), Failure> {
     require_rules(tx)?;
     if list.len() > SET_CODING_MAX || scheme.is_some_and(|scheme| !scheme.is_valid()) {
         return Err(refuse(ErrorKind::Malformed, "too many chunks, or an invalid erasure coding scheme"));
@@ -45,11 +45,11 @@ pub(crate) fn set_coding(tx: &mut Tx<'_>, list: &[ChunkId], scheme: Option<Schem
         }
     }
     changed.into_iter().try_for_each(|stripe| review(tx, stripe))?;
-    Ok(Reply::Done)
+    Ok(())
 }
 
 /// `Command::Stripe`.
-pub(crate) fn apply(tx: &mut Tx<'_>, command: &StripeCommand) -> Result<Reply, Failure> {
+pub(crate) fn apply(tx: &mut Tx<'_>, command: &StripeCommand) -> Result<(), Failure> {
     require_rules(tx)?;
     match command {
         StripeCommand::Begin { scheme, data, homes } => begin(tx, *scheme, data, homes)?,
@@ -63,7 +63,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, command: &StripeCommand) -> Result<Reply, F
         StripeCommand::End { stripe } => end(tx, *stripe)?,
         StripeCommand::Resume { stripe } => resume(tx, *stripe)?,
     }
-    Ok(Reply::Done)
+    Ok(())
 }
 
 fn require_rules(tx: &Tx<'_>) -> Result<(), Failure> {

@@ -4,6 +4,7 @@ use dfs_proto::msg::keys::{KeyInfo, RESTRICTED_IDS, Scope, Users};
 use dfs_proto::{NodeId, Role};
 
 use super::*;
+use crate::machine::command::Reply;
 
 const KEY: NodeId = NodeId(RESTRICTED_IDS.start);
 
