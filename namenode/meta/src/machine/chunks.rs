@@ -162,9 +162,6 @@ pub(crate) fn record_attention(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) 
 fn flip_digest(tx: &mut Tx<'_>, node: NodeId, chunk: ChunkId, row: &ChunkRow) -> Result<(), Fault> {
     let shard = digest_shard(chunk);
     let before = tx.get(&NodeDigestRow::key(node, shard))?.map_or(0, |row| row.digest);
-    match before ^ replica_digest(chunk, row.epoch, row.len) {
-        0 => tx.delete(NodeDigestRow::key(node, shard)),
-        digest => tx.put(NodeDigestRow::key(node, shard), &NodeDigestRow { digest })?,
-    }
-    Ok(())
+    let digest = before ^ replica_digest(chunk, row.epoch, row.len);
+    tx.put_or_delete(NodeDigestRow::key(node, shard), (digest != 0).then_some(&NodeDigestRow { digest }))
 }

@@ -81,11 +81,7 @@ fn label(tx: &mut Tx<'_>, node: NodeId, labels: &[VolumeLabel]) -> Result<(), Fa
     if before.iter().any(|label| !labels.contains(label)) {
         tx.put(ReviewRow::key(node), &ReviewRow { next: None })?;
     }
-    match labels.is_empty() {
-        true => tx.delete(LabelsRow::key(node)),
-        false => tx.put(LabelsRow::key(node), &LabelsRow(labels.to_vec()))?,
-    }
-    Ok(())
+    Ok(tx.put_or_delete(LabelsRow::key(node), (!labels.is_empty()).then_some(&LabelsRow(labels.to_vec())))?)
 }
 
 /// Starts a review of every datanode that has labels.
@@ -102,11 +98,8 @@ fn review(tx: &mut Tx<'_>, node: NodeId) -> Result<(), Fault> {
     for chunk in chunks.iter().take(BATCH_MAX) {
         make_pending(tx, *chunk)?;
     }
-    match chunks.get(BATCH_MAX) {
-        Some(next) => tx.put(ReviewRow::key(node), &ReviewRow { next: Some(*next) })?,
-        None => tx.delete(ReviewRow::key(node)),
-    }
-    Ok(())
+    let rest = chunks.get(BATCH_MAX).map(|next| ReviewRow { next: Some(*next) });
+    tx.put_or_delete(ReviewRow::key(node), rest.as_ref())
 }
 
 fn settle(tx: &mut Tx<'_>, class: &Class, chunks: &[(ChunkId, Vec<NodeId>)]) -> Result<(), Failure> {
@@ -168,17 +161,11 @@ fn assign(tx: &mut Tx<'_>, chunk: ChunkId, class: Option<&Class>) -> Result<(), 
 
 fn set_pending(tx: &mut Tx<'_>, class: &Class, chunk: ChunkId, pending: bool) -> Result<(), Fault> {
     let key = PendingRow::key(class, chunk);
-    match (tx.get(&key)?.is_some(), pending) {
-        (false, true) => {
-            tx.put(key, &PendingRow)?;
-            count(tx, class, 0, 1)
-        }
-        (true, false) => {
-            tx.delete(key);
-            count(tx, class, 0, -1)
-        }
-        _ => Ok(()),
+    if tx.get(&key)?.is_some() == pending {
+        return Ok(());
     }
+    tx.put_or_delete(key, pending.then_some(&PendingRow))?;
+    count(tx, class, 0, if pending { 1 } else { -1 })
 }
 
 fn count(tx: &mut Tx<'_>, class: &Class, chunks: i64, pending: i64) -> Result<(), Fault> {
@@ -186,11 +173,7 @@ fn count(tx: &mut Tx<'_>, class: &Class, chunks: i64, pending: i64) -> Result<()
     let row = tx.get(&key)?.unwrap_or_default();
     let chunks = shifted(row.chunks, chunks, "chunks of a class")?;
     let pending = shifted(row.pending, pending, "pending chunks of a class")?;
-    match chunks {
-        0 => tx.delete(key),
-        _ => tx.put(key, &ClassCountRow { chunks, pending })?,
-    }
-    Ok(())
+    tx.put_or_delete(key, (chunks > 0).then_some(&ClassCountRow { chunks, pending }))
 }
 
 fn require_rules(tx: &Tx<'_>) -> Result<(), Failure> {

@@ -252,11 +252,7 @@ fn store(tx: &mut Tx<'_>, chunk: ChunkId, old: Option<LifecycleRow>, new: Option
             tx.put(DueRow::key(due_s, chunk), &DueRow)?;
         }
     }
-    match new {
-        Some(row) => tx.put(LifecycleRow::key(chunk), &row)?,
-        None => tx.delete(LifecycleRow::key(chunk)),
-    }
-    Ok(())
+    tx.put_or_delete(LifecycleRow::key(chunk), new.as_ref())
 }
 
 /// Whether a chunk wants a scheme although one of its files has no policy, and no review is going to notice. A compaction

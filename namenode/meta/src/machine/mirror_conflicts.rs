@@ -47,12 +47,8 @@ pub(super) fn track(
 /// Ends the tracking below a directory, if there is any.
 pub(super) fn forget(tx: &mut Tx<'_>, directory: InodeId) -> Result<(), Fault> {
     let count = count(tx)?;
-    if count > 0 && tx.get(&TrackedRow::key(directory))?.is_some() {
-        tx.delete(TrackedRow::key(directory));
-        match count - 1 {
-            0 => tx.delete(TrackedCountRow::key()),
-            rest => tx.put(TrackedCountRow::key(), &TrackedCountRow(rest))?,
-        }
+    if count > 0 && tx.delete_if_present(TrackedRow::key(directory))? {
+        tx.put_or_delete(TrackedCountRow::key(), (count > 1).then_some(&TrackedCountRow(count - 1)))?;
     }
     Ok(())
 }

@@ -54,8 +54,7 @@ pub(crate) fn unlinked(tx: &mut Tx<'_>, parent: InodeId, name: &Name, entry: &De
         return Ok(());
     }
     let (inode, key) = (entry.inode, ParentRow::key(entry.inode, parent, name));
-    if tx.get(&key)?.is_some() {
-        tx.delete(key);
+    if tx.delete_if_present(key)? {
         // A rename deletes the file that it replaces before it redirects the name.
         return if rows::inode(tx.view(), inode)?.is_some() { placed_last(tx, inode, parent) } else { Ok(()) };
     }
@@ -83,11 +82,9 @@ fn placed_last(tx: &mut Tx<'_>, inode: InodeId, directory: InodeId) -> Result<()
 
 /// The inode's row is deleted.
 pub(crate) fn forget(tx: &mut Tx<'_>, inode: InodeId) -> Result<(), Fault> {
-    if tx.scoped && tx.get(&IndexedRow::key(inode))?.is_some() {
-        tx.delete(IndexedRow::key(inode));
-    }
-    if tx.scoped && tx.get(&LastPlaceRow::key(inode))?.is_some() {
-        tx.delete(LastPlaceRow::key(inode));
+    if tx.scoped {
+        tx.delete_if_present(IndexedRow::key(inode))?;
+        tx.delete_if_present(LastPlaceRow::key(inode))?;
     }
     Ok(())
 }

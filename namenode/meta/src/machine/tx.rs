@@ -169,6 +169,24 @@ impl<'v> Tx<'v> {
         self.rows.delete(R::TABLE, key.into_bytes());
     }
 
+    /// Writes the row, or deletes it if there is none. Snapshots must not cover its table.
+    pub fn put_or_delete<R: Row>(&mut self, key: Key<R>, row: Option<&R>) -> Result<(), Fault> {
+        match row {
+            Some(row) => self.put(key, row)?,
+            None => self.delete(key),
+        }
+        Ok(())
+    }
+
+    /// As `delete`, but records no change if the row does not exist. Returns whether it existed.
+    pub fn delete_if_present<R: Row>(&mut self, key: Key<R>) -> Result<bool, Fault> {
+        let is_present = self.get(&key)?.is_some();
+        if is_present {
+            self.delete(key);
+        }
+        Ok(is_present)
+    }
+
     /// Deletes a row of the tree.
     pub fn remove<R: Row>(&mut self, key: Key<R>) -> Result<(), Fault> {
         self.record_pre_image(&key)?;

@@ -294,11 +294,8 @@ fn count_file(tx: &mut Tx<'_>, chunk: ChunkId, inode: InodeId, bytes: i64) -> Re
         return Ok(());
     }
     let before = tx.get(&ChunkFileRow::key(chunk, inode))?.map_or(0, |row| row.bytes);
-    match shifted(before, bytes, "bytes of a chunk that a file uses")? {
-        0 => tx.delete(ChunkFileRow::key(chunk, inode)),
-        bytes => tx.put(ChunkFileRow::key(chunk, inode), &ChunkFileRow { bytes })?,
-    }
-    Ok(())
+    let bytes = shifted(before, bytes, "bytes of a chunk that a file uses")?;
+    tx.put_or_delete(ChunkFileRow::key(chunk, inode), (bytes > 0).then_some(&ChunkFileRow { bytes }))
 }
 
 /// Updates the row with the bytes of the chunk that only snapshots use.
@@ -307,10 +304,8 @@ fn count_kept(tx: &mut Tx<'_>, chunk: ChunkId, bytes: i64) -> Result<(), Fault> 
         return Ok(());
     }
     let before = tx.get(&KeptRow::key(chunk))?.map_or(0, |row| row.bytes);
-    match shifted(before, bytes, "bytes of a chunk that snapshots keep")? {
-        0 => tx.delete(KeptRow::key(chunk)),
-        bytes => tx.put(KeptRow::key(chunk), &KeptRow { bytes })?,
-    }
+    let after = shifted(before, bytes, "bytes of a chunk that snapshots keep")?;
+    tx.put_or_delete(KeptRow::key(chunk), (after > 0).then_some(&KeptRow { bytes: after }))?;
     let row = tx
         .snapshots
         .as_mut()

@@ -183,9 +183,7 @@ pub(crate) fn retain_member(tx: &mut Tx<'_>, chunk: ChunkId, need: &Need) -> Res
 /// Deletes the rows that retain a chunk.
 pub(crate) fn forget(tx: &mut Tx<'_>, chunk: ChunkId) -> Result<(), Fault> {
     tx.delete(RetainedRow::key(chunk));
-    if tx.get(&DecodingRow::key(chunk))?.is_some() {
-        tx.delete(DecodingRow::key(chunk));
-    }
+    tx.delete_if_present(DecodingRow::key(chunk))?;
     Ok(())
 }
 

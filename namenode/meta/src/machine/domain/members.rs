@@ -324,19 +324,13 @@ impl Update {
             self.add(tx, old.domain, Charge::default().minus(old.charge))?;
             self.add(tx, new.domain, new.charge)?;
         }
-        match (has_grown(old), has_grown(&new)) {
-            (false, true) => tx.put(GrownRow::key(inode), &GrownRow)?,
-            (true, false) => tx.delete(GrownRow::key(inode)),
-            _ => {}
+        if has_grown(old) != has_grown(&new) {
+            tx.put_or_delete(GrownRow::key(inode), has_grown(&new).then_some(&GrownRow))?;
         }
         if old.walk.is_some() != new.walk.is_some() {
             queue_walk(tx, inode, new.walk.is_some())?;
         }
-        if new == MemberRow::default() {
-            tx.delete(MemberRow::key(inode));
-            return Ok(());
-        }
-        tx.put(MemberRow::key(inode), &new)
+        tx.put_or_delete(MemberRow::key(inode), (new != MemberRow::default()).then_some(&new))
     }
 
     /// Adds to the total of a domain and of the domains above it.
@@ -441,10 +435,7 @@ impl Update {
 
 /// Adds a walk to the queue, or removes it.
 fn queue_walk(tx: &mut Tx<'_>, inode: InodeId, is_pending: bool) -> Result<(), Fault> {
-    match is_pending {
-        true => tx.put(WalkRow::key(inode), &WalkRow)?,
-        false => tx.delete(WalkRow::key(inode)),
-    }
+    tx.put_or_delete(WalkRow::key(inode), is_pending.then_some(&WalkRow))?;
     let Some(row) = rows::quota_domains(tx.view())? else { return Ok(()) };
     let walks = row.walks.saturating_add_signed(if is_pending { 1 } else { -1 });
     tx.put(QuotaDomainsRow::key(), &QuotaDomainsRow { walks, ..row })

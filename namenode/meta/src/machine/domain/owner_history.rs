@@ -24,8 +24,7 @@ pub(super) fn restart(tx: &mut Tx<'_>, directory: InodeId) -> Result<(), Fault> 
 }
 
 pub(super) fn remove_all(tx: &mut Tx<'_>, directory: InodeId) -> Result<(), Fault> {
-    if tx.get(&TrashStartRow::key(directory))?.is_some() {
-        tx.delete(TrashStartRow::key(directory));
+    if tx.delete_if_present(TrashStartRow::key(directory))? {
         for (owner, _) in margins(tx.view(), directory)? {
             tx.delete(margin_key(directory, owner));
         }

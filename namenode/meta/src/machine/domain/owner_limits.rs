@@ -85,10 +85,7 @@ pub(super) fn edit(
             let LimitRow(old) = tx.get(&key)?.unwrap_or_default();
             let new = change(old);
             row.limits = row.limits.saturating_sub(old.is_set().into()) + u32::from(new.is_set());
-            match new.is_set() {
-                true => tx.put(key, &LimitRow(new))?,
-                false => tx.delete(key),
-            }
+            tx.put_or_delete(key, new.is_set().then_some(&LimitRow(new)))?;
         }
     }
     if row.limits > LIMITS_MAX {

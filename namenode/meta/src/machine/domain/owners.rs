@@ -120,10 +120,8 @@ impl Charges {
                 *sum = sum.plus(change);
             }
         }
-        match new {
-            _ if new == old => {}
-            Some(new) => tx.put(ChargedRow::key(inode), &new)?,
-            None => tx.delete(ChargedRow::key(inode)),
+        if new != old {
+            tx.put_or_delete(ChargedRow::key(inode), new.as_ref())?;
         }
         Ok(())
     }
@@ -142,10 +140,7 @@ impl Charges {
             (row.bytes, row.files) = (row.bytes.wrapping_add(change.bytes), row.files.wrapping_add(change.files));
             limits::judge(tx, check, quota, (before, row.usage()), &mut row.overdraft)
                 .map_err(|excess| refusal(owner, quota, excess.lacks_bytes))?;
-            match row == UsageRow::default() {
-                true => tx.delete(key),
-                false => tx.put(key, &row)?,
-            }
+            tx.put_or_delete(key, (row != UsageRow::default()).then_some(&row))?;
         }
         Ok(())
     }

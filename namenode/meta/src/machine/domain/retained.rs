@@ -28,10 +28,8 @@ pub(super) fn add(tx: &mut Tx<'_>, nearest: Option<InodeId>, change: TotalRow) -
         true
     })?;
     for domain in &domains {
-        match retained::total(tx.view(), *domain)?.plus(change) {
-            total if total == TotalRow::default() => tx.delete(TotalRow::key(*domain)),
-            total => tx.put(TotalRow::key(*domain), &total)?,
-        }
+        let total = retained::total(tx.view(), *domain)?.plus(change);
+        tx.put_or_delete(TotalRow::key(*domain), (total != TotalRow::default()).then_some(&total))?;
     }
     Ok(domains)
 }
@@ -45,8 +43,6 @@ pub(super) fn delete_if_unused(tx: &mut Tx<'_>, domain: InodeId, row: &DomainRow
         return Ok(false);
     }
     tx.delete(DomainRow::key(domain));
-    if tx.get(&TrashMarginRow::key(domain))?.is_some() {
-        tx.delete(TrashMarginRow::key(domain));
-    }
+    tx.delete_if_present(TrashMarginRow::key(domain))?;
     Ok(true)
 }

@@ -221,17 +221,11 @@ fn set(
     let present = Settings::of(tx.view(), directory)?;
     if (schedule, lock) != (present.schedule, present.lock) {
         save(tx, directory)?;
-        match schedule {
-            // It begins in the next period, because the directory is not complete yet.
-            Some(row) => {
-                tx.put(ScheduleRow::key(directory), &ScheduleRow { last: None, waits_since: Some(tx.now), ..row })?
-            }
-            None => tx.delete(ScheduleRow::key(directory)),
-        }
-        match lock {
-            Some(lock) => tx.put(ScheduleLockRow::key(directory), &ScheduleLockRow(lock))?,
-            None if present.lock.is_some() => tx.delete(ScheduleLockRow::key(directory)),
-            None => {}
+        // It begins in the next period, because the directory is not complete yet.
+        let schedule = schedule.map(|row| ScheduleRow { last: None, waits_since: Some(tx.now), ..row });
+        tx.put_or_delete(ScheduleRow::key(directory), schedule.as_ref())?;
+        if lock.or(present.lock).is_some() {
+            tx.put_or_delete(ScheduleLockRow::key(directory), lock.map(ScheduleLockRow).as_ref())?;
         }
     }
     if owners != present.owners {

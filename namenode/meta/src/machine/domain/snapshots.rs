@@ -71,11 +71,10 @@ pub(crate) fn taken(tx: &mut Tx<'_>, root: Root, creator: Creator) -> Result<(),
 
 /// A directory has lost a snapshot. [`recount`] then frees its extents, or passes them to an older one.
 pub(crate) fn removed(tx: &mut Tx<'_>, root: Root) -> Result<(), Fault> {
-    if tx.get(&CountedSnapshotRow::key(root))?.is_none() {
-        return Ok(());
+    if tx.delete_if_present(CountedSnapshotRow::key(root))? {
+        tx.put(RecountRow::key(root), &RecountRow)?;
     }
-    tx.delete(CountedSnapshotRow::key(root));
-    tx.put(RecountRow::key(root), &RecountRow)
+    Ok(())
 }
 
 /// Handles the next [`WALK_MAX`] extents of removed snapshots.

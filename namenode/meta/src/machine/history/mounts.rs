@@ -53,8 +53,6 @@ pub(crate) fn forget_session(tx: &mut Tx<'_>, session: SessionId) -> Result<(), 
     if declared(tx.view(), session)?.is_some() {
         tx.delete(MountRow::key(session));
     }
-    if tx.get(&MountRootRow::key(session))?.is_some() {
-        tx.delete(MountRootRow::key(session));
-    }
+    tx.delete_if_present(MountRootRow::key(session))?;
     Ok(())
 }

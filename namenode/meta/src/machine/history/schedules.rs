@@ -119,9 +119,7 @@ pub(super) fn set(tx: &mut Tx<'_>, creator: Creator, directory: InodeId, retenti
 
 fn end(tx: &mut Tx<'_>, directory: InodeId) -> Result<(), Fault> {
     tx.delete(ScheduleRow::key(directory));
-    if tx.get(&ScheduleLockRow::key(directory))?.is_some() {
-        tx.delete(ScheduleLockRow::key(directory));
-    }
+    tx.delete_if_present(ScheduleLockRow::key(directory))?;
     Ok(())
 }
 

@@ -71,8 +71,6 @@ pub(crate) fn drop_part(tx: &mut Tx<'_>, number: SnapshotId, transaction: Transa
         return Ok(());
     }
     tx.delete(PartialRow::key(number));
-    if tx.get(&PartRow::key(number))?.is_some() {
-        tx.delete(PartRow::key(number));
-    }
+    tx.delete_if_present(PartRow::key(number))?;
     snapshot::release(tx, number)
 }

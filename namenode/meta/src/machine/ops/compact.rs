@@ -162,9 +162,7 @@ pub(crate) fn end(tx: &mut Tx<'_>, chunk: ChunkId) -> Result<(), Failure> {
     if let Some(row) = rows::chunk(tx.view(), chunk)?.filter(|row| row.state == ChunkState::Compacting) {
         chunks::forget_compaction(tx, chunk, &row)?;
     }
-    if rows::compaction(tx.view(), chunk)?.is_some() {
-        tx.delete(CompactionRow::key(chunk));
-    }
+    tx.delete_if_present(CompactionRow::key(chunk))?;
     Ok(())
 }
 

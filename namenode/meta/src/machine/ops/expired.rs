@@ -116,14 +116,6 @@ pub(crate) fn forfeit(tx: &mut Tx<'_>, session: SessionId) -> Result<(), Fault> 
     Ok(())
 }
 
-/// Called when a session ends in any way.
-pub(crate) fn end_forfeit(tx: &mut Tx<'_>, session: SessionId) -> Result<(), Fault> {
-    if tx.get(&ForfeitRow::key(session))?.is_some() {
-        tx.delete(ForfeitRow::key(session));
-    }
-    Ok(())
-}
-
 /// Leaves the rows of the `kept` sessions that expired last.
 pub(crate) fn forget_oldest(tx: &mut Tx<'_>, kept: usize) -> Result<(), Fault> {
     let mut sessions = expired_sessions(tx.view())?;
@@ -145,11 +137,8 @@ fn load(tx: &Tx<'_>, inode: InodeId) -> Result<Vec<ExpiredLock>, Fault> {
 }
 
 fn store(tx: &mut Tx<'_>, inode: InodeId, locks: Vec<ExpiredLock>) -> Result<(), Fault> {
-    if locks.is_empty() {
-        tx.delete(ExpiredLocksRow::key(inode));
-        return Ok(());
-    }
-    tx.put(ExpiredLocksRow::key(inode), &ExpiredLocksRow(locks))
+    let row = (!locks.is_empty()).then_some(ExpiredLocksRow(locks));
+    tx.put_or_delete(ExpiredLocksRow::key(inode), row.as_ref())
 }
 
 #[cfg(test)]

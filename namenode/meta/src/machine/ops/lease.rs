@@ -254,11 +254,7 @@ fn store(tx: &mut Tx<'_>, inode: InodeId, mut row: LeaseRow) -> Result<(), Fault
             sessions.extend(rows::session(tx.view(), session)?.map(|_| session));
         }
     }
-    if row == LeaseRow::default() {
-        tx.delete(LeaseRow::key(inode));
-        return Ok(());
-    }
-    tx.put(LeaseRow::key(inode), &row)
+    tx.put_or_delete(LeaseRow::key(inode), (row != LeaseRow::default()).then_some(&row))
 }
 
 fn holder_row(view: &dyn View, holder: &str) -> Result<LeaseHolderRow, Fault> {
@@ -267,11 +263,8 @@ fn holder_row(view: &dyn View, holder: &str) -> Result<LeaseHolderRow, Fault> {
 
 fn uncount(tx: &mut Tx<'_>, holder: &str) -> Result<(), Fault> {
     let row = holder_row(tx.view(), holder)?;
-    if row.leases <= 1 {
-        tx.delete(LeaseHolderRow::key(holder));
-        return Ok(());
-    }
-    tx.put(LeaseHolderRow::key(holder), &LeaseHolderRow { leases: row.leases - 1, ..row })
+    let rest = (row.leases > 1).then(|| LeaseHolderRow { leases: row.leases - 1, ..row });
+    tx.put_or_delete(LeaseHolderRow::key(holder), rest.as_ref())
 }
 
 fn require_holder_name(holder: &str) -> Result<(), Failure> {

@@ -202,10 +202,7 @@ fn write(
 fn count(tx: &mut Tx<'_>, session: SessionId, inode: InodeId, by: i64) -> Result<(), Fault> {
     for inode in [inode, ALL_INODES] {
         let locks = shifted(rows::session_locks(tx.view(), session, inode)?, by, "locks of a session")?;
-        match locks {
-            0 => tx.delete(SessionLocksRow::key(session, inode)),
-            _ => tx.put(SessionLocksRow::key(session, inode), &SessionLocksRow { locks })?,
-        }
+        tx.put_or_delete(SessionLocksRow::key(session, inode), (locks > 0).then_some(&SessionLocksRow { locks }))?;
     }
     Ok(())
 }

@@ -206,11 +206,7 @@ fn end(tx: &mut Tx<'_>, top: InodeId) -> Result<(), Fault> {
     tx.delete(RemovalRow::key(top));
     let mut tops = rows::removals(tx.view())?;
     tops.retain(|other| *other != top);
-    if tops.is_empty() {
-        tx.delete(RemovalsRow::key());
-        return Ok(());
-    }
-    tx.put(RemovalsRow::key(), &RemovalsRow(tops))
+    tx.put_or_delete(RemovalsRow::key(), (!tops.is_empty()).then_some(&RemovalsRow(tops)))
 }
 
 fn is_delegated(tx: &Tx<'_>, directory: InodeId) -> Result<bool, Fault> {

@@ -37,10 +37,7 @@ pub(crate) fn take(tx: &mut Tx<'_>, session: SessionId, chosen: InodeId) -> Resu
     tx.taken_from = Some((session, first));
     let next = InodeId(chosen.0 + 1);
     let key = SessionInodesRow::key(session, first);
-    match next == row.end {
-        true => tx.delete(key),
-        false => tx.put(key, &SessionInodesRow { next, ..row })?,
-    }
+    tx.put_or_delete(key, (next != row.end).then_some(&SessionInodesRow { next, ..row }))?;
     Ok(chosen)
 }
 

@@ -11,6 +11,7 @@ use crate::machine::history::mounts;
 use crate::machine::ops::{delegate, expired, lock, reclaim, release};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::usage::shifted;
+use crate::state::rows::expired::ForfeitRow;
 use crate::state::rows::heirs::HeirRow;
 use crate::state::rows::session_journals::{SessionJournalRow, open_journal};
 use crate::state::rows::{self, ReplyRow, SessionInodesRow, SessionRow};
@@ -95,12 +96,10 @@ fn end(tx: &mut Tx<'_>, session: SessionId) -> Result<(), Failure> {
         reclaim::leave(tx, inode, session, false)?;
     }
     lock::forget_session(tx, session)?;
-    expired::end_forfeit(tx, session)?;
+    tx.delete_if_present(ForfeitRow::key(session))?;
     delegate::forget_session(tx, session)?;
     mounts::forget_session(tx, session)?;
-    if tx.get(&SessionJournalRow::key(session))?.is_some() {
-        tx.delete(SessionJournalRow::key(session));
-    }
+    tx.delete_if_present(SessionJournalRow::key(session))?;
     for number in rows::replies_below(tx.view(), session, 0, u64::MAX)? {
         tx.delete(ReplyRow::key(session, number));
     }

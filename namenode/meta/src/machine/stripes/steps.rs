@@ -370,10 +370,7 @@ fn put_stripe(tx: &mut Tx<'_>, id: ChunkId, after: Option<&StripeRow>) -> Result
     if let Some(list) = after.and_then(|row| row.list) {
         tx.put(ListedStripeRow::key(list, id), &ListedStripeRow)?;
     }
-    match after {
-        Some(row) => tx.put(StripeRow::key(id), row)?,
-        None => tx.delete(StripeRow::key(id)),
-    }
+    tx.put_or_delete(StripeRow::key(id), after)?;
     shift_counts(tx, before.as_ref().map(counts_of).unwrap_or_default(), after.map(counts_of).unwrap_or_default())
 }
 
@@ -426,10 +423,7 @@ fn put_coding_row(tx: &mut Tx<'_>, chunk: ChunkId, len: u32, after: CodingRow) -
     if let Some(due) = after.due().map(|scheme| DueCodingRow { scheme, len }) {
         tx.put(due.key(chunk), &due)?;
     }
-    match after.wanted.is_some() || after.stripe.is_some() {
-        true => tx.put(CodingRow::key(chunk), &after)?,
-        false => tx.delete(CodingRow::key(chunk)),
-    }
+    tx.put_or_delete(CodingRow::key(chunk), (after.wanted.is_some() || after.stripe.is_some()).then_some(&after))?;
     let counts = |due: Option<Scheme>| {
         let due_chunks = u64::from(due.is_some());
         StripeCounts { due_chunks, due_bytes: due_chunks * u64::from(len), ..StripeCounts::default() }

@@ -135,10 +135,7 @@ pub(super) fn count_above(tx: &mut Tx<'_>, file: InodeId, is_protected: bool) ->
     for (directory, _) in links::path(tx.view(), file)?.unwrap_or_default().into_iter().rev() {
         let before = tx.get(&PinnedRow::key(directory))?.map_or(0, |row| row.0);
         let after = if is_protected { before + 1 } else { before.saturating_sub(1) };
-        match after {
-            0 => tx.delete(PinnedRow::key(directory)),
-            _ => tx.put(PinnedRow::key(directory), &PinnedRow(after))?,
-        }
+        tx.put_or_delete(PinnedRow::key(directory), (after > 0).then_some(&PinnedRow(after)))?;
         if before > 0 && after > 0 {
             break;
         }
