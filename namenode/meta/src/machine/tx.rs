@@ -11,27 +11,17 @@ use crate::machine::feed;
 use crate::machine::pre_images::{self, Named};
 use crate::state::rows::links::LinkIndexRow;
 use crate::state::rows::{self, Config, InodeRow, Key, PreImageRow, Row, ScopedRow, SnapshotsRow, Totals, TrashRow};
-use crate::state::view::{Change, Fault, Mark, Overlay, Table, View};
+use crate::state::view::{Change, Fault, Overlay, Table, View};
 
 /// Why a command failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// The state is unreadable: applying stops.
-    Fault(Fault),
+    #[error(transparent)]
+    Fault(#[from] Fault),
     /// The command is refused, and its changes so far are rolled back.
-    Refused(WireError),
-}
-
-impl From<Fault> for Failure {
-    fn from(fault: Fault) -> Failure {
-        Failure::Fault(fault)
-    }
-}
-
-impl From<WireError> for Failure {
-    fn from(error: WireError) -> Failure {
-        Failure::Refused(error)
-    }
+    #[error(transparent)]
+    Refused(#[from] WireError),
 }
 
 /// A refusal as an error, for `ok_or_else` and `Err(..)?`.
@@ -89,17 +79,6 @@ pub struct Tx<'v> {
     /// The session and the first number of the reserved range that was used last. It is only a hint for where to look
     /// first.
     pub taken_from: Option<(SessionId, InodeId)>,
-}
-
-/// A point to which the transaction can roll back.
-pub(crate) struct SavePoint {
-    mark: Mark,
-    config: Option<Config>,
-    trash: Option<TrashRow>,
-    totals: Totals,
-    snapshots: Option<SnapshotsRow>,
-    events: usize,
-    notes: usize,
 }
 
 impl<'v> Tx<'v> {
@@ -266,15 +245,17 @@ impl<'v> Tx<'v> {
         &mut self,
         work: impl FnOnce(&mut Tx<'v>) -> Result<T, Failure>,
     ) -> Result<Result<T, WireError>, Fault> {
-        let before = self.save_point();
-        match work(self) {
-            Ok(done) => Ok(Ok(done)),
-            Err(Failure::Refused(error)) => {
-                self.roll_back(before);
-                Ok(Err(error))
-            }
-            Err(Failure::Fault(fault)) => Err(fault),
+        let (mark, events, notes) = (self.rows.mark(), self.events.len(), self.notes.len());
+        let cached = (self.config, self.trash, self.totals, self.snapshots);
+        let outcome = settle(work(self))?;
+        if outcome.is_err() {
+            self.rows.roll_back(mark);
+            self.was_named = None;
+            (self.config, self.trash, self.totals, self.snapshots) = cached;
+            self.events.truncate(events);
+            self.notes.truncate(notes);
         }
+        Ok(outcome)
     }
 
     /// Makes the command's changes final, so that they cannot be rolled back. Returns the inodes whose rows it wrote.
@@ -298,29 +279,6 @@ impl<'v> Tx<'v> {
             self.put(SnapshotsRow::key(), &row)?;
         }
         Ok((self.rows.into_changes(), self.events))
-    }
-
-    fn save_point(&self) -> SavePoint {
-        SavePoint {
-            mark: self.rows.mark(),
-            config: self.config,
-            trash: self.trash,
-            totals: self.totals,
-            snapshots: self.snapshots,
-            events: self.events.len(),
-            notes: self.notes.len(),
-        }
-    }
-
-    fn roll_back(&mut self, to: SavePoint) {
-        self.rows.roll_back(to.mark);
-        self.was_named = None;
-        self.config = to.config;
-        self.trash = to.trash;
-        self.totals = to.totals;
-        self.snapshots = to.snapshots;
-        self.events.truncate(to.events);
-        self.notes.truncate(to.notes);
     }
 }
 
