@@ -232,20 +232,39 @@ fn require_can_be_domain(view: &dyn View, directory: InodeId) -> Result<(), Fail
     }
 }
 
-/// Visits a domain and the domains above it, until `visit` returns false.
+/// A domain and the domains above it. The iterator ends after a fault.
 pub(crate) fn chain(
     view: &dyn View,
     mut next: Option<InodeId>,
-    visit: &mut dyn FnMut(InodeId, DomainRow) -> bool,
-) -> Result<(), Fault> {
+) -> impl Iterator<Item = Result<(InodeId, DomainRow), Fault>> {
     let mut seen = std::collections::BTreeSet::new();
-    while let Some(domain) = next {
-        let row = rows::domain(view, domain)?.filter(|_| seen.insert(domain));
-        let row = row.ok_or_else(|| Fault(format!("domain {domain} is missing or lies within itself")))?;
-        next = row.parent;
-        if !visit(domain, row) {
-            break;
+    std::iter::from_fn(move || {
+        let domain = next.take()?;
+        Some(rows::domain(view, domain).and_then(|row| {
+            let row = row.filter(|_| seen.insert(domain));
+            let row = row.ok_or_else(|| Fault(format!("domain {domain} is missing or lies within itself")))?;
+            next = row.parent;
+            Ok((domain, row))
+        }))
+    })
+}
+
+/// The first domain from `nearest` upwards for which `is_wanted` holds.
+pub(crate) fn find_upwards(
+    view: &dyn View,
+    nearest: Option<InodeId>,
+    is_wanted: impl Fn(InodeId, &DomainRow) -> Result<bool, Fault>,
+) -> Result<Option<InodeId>, Fault> {
+    for above in chain(view, nearest) {
+        let (domain, row) = above?;
+        if is_wanted(domain, &row)? {
+            return Ok(Some(domain));
         }
     }
-    Ok(())
+    Ok(None)
+}
+
+/// Whether `nearest` is the domain `outer`, or lies below it.
+pub(crate) fn is_within(view: &dyn View, nearest: Option<InodeId>, outer: InodeId) -> Result<bool, Fault> {
+    Ok(find_upwards(view, nearest, |domain, _| Ok(domain == outer))?.is_some())
 }

@@ -4,7 +4,7 @@ use dfs_proto::limits::TRASH_EMPTIED_MAX;
 use dfs_proto::{InodeId, Name, Timestamp};
 
 use crate::machine::domain::retained::is_limited;
-use crate::machine::domain::{chain, trashed};
+use crate::machine::domain::{is_within, trashed};
 use crate::machine::links;
 use crate::state::rows;
 use crate::state::rows::retained::{self, TotalRow, TrashMarginRow, TrashedRow};
@@ -55,12 +55,7 @@ fn excess(view: &dyn View, domain: InodeId, total: &TotalRow, now: Timestamp) ->
 fn oldest(view: &dyn View, domain: InodeId, totals: &[(InodeId, TotalRow)]) -> Result<Vec<InodeId>, Fault> {
     let mut found = Vec::new();
     for (other, _) in totals {
-        let mut is_below = false;
-        chain(view, Some(*other), &mut |above, _| {
-            is_below = above == domain;
-            !is_below
-        })?;
-        if is_below {
+        if is_within(view, Some(*other), domain)? {
             found.extend(retained::oldest_trashed(view, *other, TRASH_EMPTIED_MAX)?);
             found.sort_unstable();
             found.truncate(TRASH_EMPTIED_MAX);

@@ -33,14 +33,16 @@ pub(crate) fn describe_chain(
     limit: usize,
 ) -> Result<Vec<QuotaDomain>, Fault> {
     let mut found = Vec::new();
-    chain(view, nearest, &mut |directory, row| {
-        match rows::owners::is_active(view, directory, &row) {
-            Ok(is_active) => found.extend(is_active.then(|| describe(view, directory, row))),
-            Err(fault) => found.push(Err(fault)),
+    for above in chain(view, nearest) {
+        let (directory, row) = above?;
+        if rows::owners::is_active(view, directory, &row)? {
+            found.push(describe(view, directory, row)?);
         }
-        found.len() < limit
-    })?;
-    found.into_iter().collect()
+        if found.len() >= limit {
+            break;
+        }
+    }
+    Ok(found)
 }
 
 /// Refuses an inode that does not exist, which tells a client to send its queued changes first.

@@ -4,7 +4,6 @@ use dfs_proto::msg::meta::{Op, RenameMode};
 use dfs_proto::msg::policy::{ALLOWANCE_BYTES_MAX, ALLOWANCE_FILES_MAX, Quota, Usage};
 use dfs_proto::{ErrorKind, FileKind, InodeId, SessionId, WireError, refusals};
 
-use super::chain;
 use super::retained::snapshot_bytes;
 use crate::machine::history::mounts::is_mount;
 use crate::machine::rules;
@@ -190,10 +189,5 @@ pub(crate) fn require_one_quota(tx: &Tx<'_>, op: &Op) -> Result<(), Failure> {
 }
 
 fn nearest_quota(view: &dyn View, inode: InodeId) -> Result<Option<InodeId>, Fault> {
-    let mut found = None;
-    chain(view, rows::member(view, inode)?.domain, &mut |domain, row| {
-        found = row.quota.is_set().then_some(domain);
-        found.is_none()
-    })?;
-    Ok(found)
+    super::find_upwards(view, rows::member(view, inode)?.domain, |_, row| Ok(row.quota.is_set()))
 }

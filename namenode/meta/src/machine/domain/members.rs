@@ -273,11 +273,7 @@ impl Update {
     /// The domain then has no parent for the time being, and the result is false.
     fn nest(&mut self, tx: &mut Tx<'_>, domain: InodeId, parent: Option<InodeId>) -> Result<bool, Fault> {
         let Some(row) = rows::domain(tx.view(), domain)?.filter(|row| row.parent != parent) else { return Ok(true) };
-        let mut is_possible = true;
-        chain(tx.view(), parent, &mut |above, _| {
-            is_possible = above != domain;
-            is_possible
-        })?;
+        let is_possible = !super::is_within(tx.view(), parent, domain)?;
         let parent = parent.filter(|_| is_possible);
         self.add(tx, row.parent, Charge::default().minus(row.total))?;
         self.add(tx, parent, row.total)?;
@@ -335,11 +331,8 @@ impl Update {
 
     /// Adds to the total of a domain and of the domains above it.
     fn add(&mut self, tx: &mut Tx<'_>, domain: Option<InodeId>, charge: Charge) -> Result<(), Fault> {
-        let mut domains = Vec::new();
-        chain(tx.view(), domain.filter(|_| charge != Charge::default()), &mut |domain, row| {
-            domains.push((domain, row));
-            true
-        })?;
+        let domains: Vec<_> =
+            chain(tx.view(), domain.filter(|_| charge != Charge::default())).collect::<Result<_, _>>()?;
         for (domain, row) in domains {
             self.touch(domain, &row);
             tx.put(DomainRow::key(domain), &DomainRow { total: row.total.plus(charge), ..row })?;

@@ -98,10 +98,6 @@ fn was_charged(
     owner: Owner,
 ) -> Result<bool, Fault> {
     let Some(TombstoneRow { inode, .. }) = rows::get(view, &TombstoneRow::key(last.0))? else { return Ok(false) };
-    let mut was_below = false;
-    super::chain(view, last.1, &mut |domain, _| {
-        was_below |= domain == directory;
-        true
-    })?;
+    let was_below = super::is_within(view, last.1, directory)?;
     Ok(was_below && [Owner::User(inode.uid), Owner::Group(inode.gid)].contains(&owner))
 }

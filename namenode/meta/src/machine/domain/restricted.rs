@@ -128,10 +128,7 @@ impl Move {
 
 /// The domains with a quota, from `nearest` upwards.
 fn quotas_from(view: &dyn View, nearest: Option<InodeId>) -> Result<Vec<(InodeId, DomainRow)>, Fault> {
-    let mut quotas = Vec::new();
-    chain(view, nearest, &mut |domain, row| {
-        quotas.extend(row.quota.is_set().then_some((domain, row)));
-        true
-    })?;
+    let mut quotas: Vec<_> = chain(view, nearest).collect::<Result<_, _>>()?;
+    quotas.retain(|(_, row)| row.quota.is_set());
     Ok(quotas)
 }

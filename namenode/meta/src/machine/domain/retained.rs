@@ -22,11 +22,8 @@ pub fn snapshot_bytes(view: &dyn View, domain: InodeId) -> Result<u64, Fault> {
 
 /// Adds to the totals of a domain and of the domains above it, and returns those domains.
 pub(super) fn add(tx: &mut Tx<'_>, nearest: Option<InodeId>, change: TotalRow) -> Result<Vec<InodeId>, Fault> {
-    let mut domains = Vec::new();
-    chain(tx.view(), nearest.filter(|_| change != TotalRow::default()), &mut |domain, _| {
-        domains.push(domain);
-        true
-    })?;
+    let above = chain(tx.view(), nearest.filter(|_| change != TotalRow::default()));
+    let domains: Vec<_> = above.map(|above| above.map(|(domain, _)| domain)).collect::<Result<_, _>>()?;
     for domain in &domains {
         let total = retained::total(tx.view(), *domain)?.plus(change);
         tx.put_or_delete(TotalRow::key(*domain), (total != TotalRow::default()).then_some(&total))?;

@@ -32,18 +32,17 @@ fn counts(view: &dyn View, directory: InodeId, creator: Creator) -> Result<bool,
 
 /// The limit that keeps this creator from taking another snapshot of the directory, because snapshots alone exceed it.
 pub(crate) fn exhausted_limit(view: &dyn View, directory: InodeId, creator: Creator) -> Result<Option<u64>, Fault> {
-    let mut limits = Vec::new();
-    if counts(view, directory, creator)? {
-        if let Some(limit) = super::owner_history::exhausted_limit(view, directory)? {
-            return Ok(Some(limit));
-        }
-        chain(view, rows::member(view, directory)?.domain, &mut |domain, row| {
-            limits.extend(row.quota.bytes.map(|limit| (domain, limit)));
-            true
-        })?;
+    if !counts(view, directory, creator)? {
+        return Ok(None);
     }
-    for (domain, limit) in limits {
-        if snapshot_bytes(view, domain)? > limit {
+    if let Some(limit) = super::owner_history::exhausted_limit(view, directory)? {
+        return Ok(Some(limit));
+    }
+    for above in chain(view, rows::member(view, directory)?.domain) {
+        let (domain, row) = above?;
+        if let Some(limit) = row.quota.bytes
+            && snapshot_bytes(view, domain)? > limit
+        {
             return Ok(Some(limit));
         }
     }

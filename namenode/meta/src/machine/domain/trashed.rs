@@ -57,12 +57,7 @@ pub(crate) fn margin(view: &dyn View, key: &Key<TrashMarginRow>, now: Timestamp)
 /// The trash has got an entry from a domain that had this usage. A tree that is over its quota must fit there whole.
 pub(super) fn allow_for_excess(tx: &mut Tx<'_>, domain: InodeId, quota: Quota, usage: Usage) -> Result<(), Fault> {
     let excess = live_excess(tx.view(), quota, usage, |view, file| {
-        let mut is_below = false;
-        super::chain(view, rows::member(view, file)?.domain, &mut |above, _| {
-            is_below = above == domain;
-            !is_below
-        })?;
-        Ok(is_below)
+        super::is_within(view, rows::member(view, file)?.domain, domain)
     })?;
     widen_margin(tx, TrashMarginRow::key(domain), excess)
 }

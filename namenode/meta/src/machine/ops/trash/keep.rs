@@ -99,12 +99,8 @@ fn is_off_in(tx: &Tx<'_>, directory: InodeId) -> Result<bool, Fault> {
         return Ok(false);
     }
     let (view, name) = (tx.view(), XattrName::new(NO_TRASH_XATTR).expect("the name is valid"));
-    let mut is_off = Ok(false);
-    domain::chain(view, rows::member(view, directory)?.domain, &mut |domain, _| {
-        is_off = rows::xattr(view, domain, &name).map(|row| row.is_some());
-        matches!(is_off, Ok(false))
-    })?;
-    is_off
+    let nearest = rows::member(view, directory)?.domain;
+    Ok(domain::find_upwards(view, nearest, |domain, _| Ok(rows::xattr(view, domain, &name)?.is_some()))?.is_some())
 }
 
 /// Whether the trash has kept an entry of this directory. A restore finds such an entry only through the directory.
