@@ -11,113 +11,82 @@ use std::collections::BTreeMap;
 use key::Key;
 pub use overlay::{Mark, Overlay};
 
-/// A table of the state. The store keeps each in its own column family. [`crate::state::rows`] describes their rows and
-/// keys.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-pub enum Table {
+/// Declares each table once, with its name on disk.
+macro_rules! tables {
+    ($($(#[$doc:meta])* $table:ident = $name:literal,)+) => {
+        /// A table of the state. The store keeps each in its own column family. [`crate::state::rows`] describes their
+        /// rows and keys.
+        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+        pub enum Table {
+            $($(#[$doc])* $table,)+
+        }
+
+        impl Table {
+            pub const ALL: [Table; [$($name),+].len()] = [$(Table::$table),+];
+
+            /// The name on disk. Never changes for a table that exists.
+            pub fn name(self) -> &'static str {
+                match self {
+                    $(Table::$table => $name,)+
+                }
+            }
+        }
+    };
+}
+
+tables! {
     /// The store's own rows (last applied index, membership, row version). Never read or written here.
-    Meta,
-    Inodes,
-    Dentries,
-    DirIndex,
-    Extents,
-    Chunks,
-    ChunkFiles,
-    NodeChunks,
-    NodeDigests,
-    Datanodes,
-    Sessions,
-    SessionChunks,
-    Replies,
-    Orphans,
-    Attention,
-    Counters,
-    Locks,
-    SessionLocks,
-    Holders,
-    Xattrs,
-    AdminStates,
-    LostEnds,
-    SessionInodes,
-    Compactions,
-    Journals,
-    Snapshots,
-    PreImages,
-    Kept,
-    Hashes,
-    Leases,
-    LeaseHolders,
-    Delegations,
-    SessionDelegations,
-    Keys,
-    Parents,
-    Retained,
-    Stripes,
-    Codings,
-    PreImageIndex,
-    Domains,
-    Members,
-    Lifecycle,
-    Classes,
-    Trash,
-    Calls,
-    Links,
-    History,
-    Changes,
+    Meta = "meta",
+    Inodes = "inodes",
+    Dentries = "dentries",
+    DirIndex = "dir_index",
+    Extents = "extents",
+    Chunks = "chunks",
+    ChunkFiles = "chunk_files",
+    NodeChunks = "node_chunks",
+    NodeDigests = "node_digests",
+    Datanodes = "datanodes",
+    Sessions = "sessions",
+    SessionChunks = "session_chunks",
+    Replies = "replies",
+    Orphans = "orphans",
+    Attention = "attention",
+    Counters = "counters",
+    Locks = "locks",
+    SessionLocks = "session_locks",
+    Holders = "holders",
+    Xattrs = "xattrs",
+    AdminStates = "duties",
+    LostEnds = "lost_ends",
+    SessionInodes = "session_inodes",
+    Compactions = "compactions",
+    Journals = "journals",
+    Snapshots = "snapshots",
+    PreImages = "past",
+    Kept = "kept",
+    Hashes = "hashes",
+    Leases = "leases",
+    LeaseHolders = "lease_holders",
+    Delegations = "delegations",
+    SessionDelegations = "session_delegations",
+    Keys = "keys",
+    Parents = "parents",
+    Retained = "retained",
+    Stripes = "stripes",
+    Codings = "codings",
+    PreImageIndex = "past_index",
+    Domains = "domains",
+    Members = "members",
+    Lifecycle = "lifecycle",
+    Classes = "classes",
+    Trash = "trash",
+    Calls = "calls",
+    Links = "links",
+    History = "history",
+    Changes = "changes",
 }
 
 impl Table {
-    pub const ALL: [Table; 48] = [
-        Table::Meta,
-        Table::Inodes,
-        Table::Dentries,
-        Table::DirIndex,
-        Table::Extents,
-        Table::Chunks,
-        Table::ChunkFiles,
-        Table::NodeChunks,
-        Table::NodeDigests,
-        Table::Datanodes,
-        Table::Sessions,
-        Table::SessionChunks,
-        Table::Replies,
-        Table::Orphans,
-        Table::Attention,
-        Table::Counters,
-        Table::Locks,
-        Table::SessionLocks,
-        Table::Holders,
-        Table::Xattrs,
-        Table::AdminStates,
-        Table::LostEnds,
-        Table::SessionInodes,
-        Table::Compactions,
-        Table::Journals,
-        Table::Snapshots,
-        Table::PreImages,
-        Table::Kept,
-        Table::Hashes,
-        Table::Leases,
-        Table::LeaseHolders,
-        Table::Delegations,
-        Table::SessionDelegations,
-        Table::Keys,
-        Table::Parents,
-        Table::Retained,
-        Table::Stripes,
-        Table::Codings,
-        Table::PreImageIndex,
-        Table::Domains,
-        Table::Members,
-        Table::Lifecycle,
-        Table::Classes,
-        Table::Trash,
-        Table::Calls,
-        Table::Links,
-        Table::History,
-        Table::Changes,
-    ];
-
     /// The table's code in the keys of `PreImages`, or `None` if it is not part of the directory tree and so not covered by
     /// snapshots. The codes never change. The keys of these tables begin with the inode to which the row belongs.
     pub(crate) const fn pre_image_code(self) -> Option<u8> {
@@ -131,60 +100,6 @@ impl Table {
             Table::Links => Some(7),
             // `PreImageRow::settings_key` uses 8.
             _ => None,
-        }
-    }
-
-    /// The name on disk. Never changes for a table that exists.
-    pub fn name(self) -> &'static str {
-        match self {
-            Table::Meta => "meta",
-            Table::Inodes => "inodes",
-            Table::Dentries => "dentries",
-            Table::DirIndex => "dir_index",
-            Table::Extents => "extents",
-            Table::Chunks => "chunks",
-            Table::ChunkFiles => "chunk_files",
-            Table::NodeChunks => "node_chunks",
-            Table::NodeDigests => "node_digests",
-            Table::Datanodes => "datanodes",
-            Table::Sessions => "sessions",
-            Table::SessionChunks => "session_chunks",
-            Table::Replies => "replies",
-            Table::Orphans => "orphans",
-            Table::Attention => "attention",
-            Table::Counters => "counters",
-            Table::Locks => "locks",
-            Table::SessionLocks => "session_locks",
-            Table::Holders => "holders",
-            Table::Xattrs => "xattrs",
-            Table::AdminStates => "duties",
-            Table::LostEnds => "lost_ends",
-            Table::SessionInodes => "session_inodes",
-            Table::Compactions => "compactions",
-            Table::Journals => "journals",
-            Table::Snapshots => "snapshots",
-            Table::PreImages => "past",
-            Table::Kept => "kept",
-            Table::Hashes => "hashes",
-            Table::Leases => "leases",
-            Table::LeaseHolders => "lease_holders",
-            Table::Delegations => "delegations",
-            Table::SessionDelegations => "session_delegations",
-            Table::Keys => "keys",
-            Table::Parents => "parents",
-            Table::Retained => "retained",
-            Table::Stripes => "stripes",
-            Table::Codings => "codings",
-            Table::PreImageIndex => "past_index",
-            Table::Domains => "domains",
-            Table::Members => "members",
-            Table::Lifecycle => "lifecycle",
-            Table::Classes => "classes",
-            Table::Trash => "trash",
-            Table::Calls => "calls",
-            Table::Links => "links",
-            Table::History => "history",
-            Table::Changes => "changes",
         }
     }
 }
