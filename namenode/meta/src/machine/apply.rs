@@ -10,7 +10,7 @@ use crate::machine::dedup::{self, Request};
 use crate::machine::delegated::{self, Touched};
 use crate::machine::domain::{self, Check};
 use crate::machine::groups::GroupsCommand;
-use crate::machine::ops::make::Make;
+use crate::machine::ops::make::{Make, NewInode};
 use crate::machine::ops::rename::Rename;
 use crate::machine::ops::{
     allocate, batch, clone, commit, compact, concat, datanode, elided, fallocate, genesis, journal, keys, lease, link,
@@ -205,18 +205,10 @@ pub(crate) fn perform(
     junctions::gates::save_former(tx, op)?;
     version_times::before(tx, op, client.now)?;
     match op {
-        Op::Make { parent, name, node, mode, exclusive, open, replication } => Make {
-            parent: *parent,
-            name,
-            node,
-            mode: *mode,
-            umask: 0,
-            exclusive: *exclusive,
-            open: *open,
-            replication: *replication,
-            delegated: false,
+        &Op::Make { parent, ref name, ref node, mode, exclusive, open, replication } => {
+            let new = NewInode { parent, node, mode, umask: 0, replication, delegated: false };
+            Make { new, name, exclusive, open }.apply(tx, client)
         }
-        .apply(tx, client),
         Op::Link { inode, parent, name } => link::apply(tx, client, *inode, *parent, name),
         Op::Unlink { parent, name, hold } => unlink::apply(tx, client, *parent, name, *hold),
         Op::Rmdir { parent, name } => rmdir::apply(tx, client, *parent, name),
@@ -251,18 +243,10 @@ pub(crate) fn perform(
         Op::Lock { inode, claim } => lock::lock(tx, client, *inode, claim),
         Op::LockFenced { inode, claim } => lock::lock_fenced(tx, client, *inode, claim),
         Op::Unlock { inode, owner, range } => lock::unlock(tx, client, *inode, *owner, *range),
-        Op::MakeMasked { parent, name, node, mode, umask, exclusive, open, replication, delegated } => Make {
-            parent: *parent,
-            name,
-            node,
-            mode: *mode,
-            umask: *umask,
-            exclusive: *exclusive,
-            open: *open,
-            replication: *replication,
-            delegated: *delegated,
+        &Op::MakeMasked { parent, ref name, ref node, mode, umask, exclusive, open, replication, delegated } => {
+            let new = NewInode { parent, node, mode, umask, replication, delegated };
+            Make { new, name, exclusive, open }.apply(tx, client)
         }
-        .apply(tx, client),
         Op::MakeNameless { directory, new } => publish::make_nameless(tx, client, *directory, *new),
         Op::Publish { inode, parent, name, condition, xattrs } => {
             publish::apply(tx, client, *inode, (*parent, name), *condition, xattrs, None)

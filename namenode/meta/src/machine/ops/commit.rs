@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use dfs_proto::content_hash::FileHashes;
 use dfs_proto::limits::{CHUNK_MAX, COMMIT_CHUNKS_MAX, COMMIT_EXTENTS_MAX, COMMIT_FILES_MAX, FILE_MAX};
 use dfs_proto::msg::meta::{ChunkCommit, FileCommit, OpReply};
-use dfs_proto::{Attr, ChunkId, ErrorKind, Extent, FileKind, InodeId, SessionId, Timestamp, XattrKinds};
+use dfs_proto::{Attr, ChunkId, ErrorKind, Extent, InodeId, SessionId, Timestamp};
 
 use crate::machine::apply::Client;
 use crate::machine::ops::lease;
@@ -223,25 +223,8 @@ fn attr_after(tx: &Tx<'_>, inode: InodeId) -> Result<Attr, Fault> {
 }
 
 fn vanished(inode: InodeId) -> Attr {
-    let never = Timestamp::default();
-    Attr {
-        inode,
-        kind: FileKind::File,
-        mode: 0,
-        nlink: 0,
-        uid: 0,
-        gid: 0,
-        rdev: 0,
-        size_bytes: 0,
-        mapped_bytes: 0,
-        atime: never,
-        mtime: never,
-        ctime: never,
-        crtime: never,
-        version: 0,
-        replication: 0,
-        xattrs: XattrKinds::NONE,
-    }
+    let content = Content::File { size_bytes: 0, mapped_bytes: 0, replication: 0 };
+    InodeRow { nlink: 0, version: 0, ..InodeRow::new(content, 0, 0, Timestamp::default()) }.attr(inode)
 }
 
 #[cfg(test)]

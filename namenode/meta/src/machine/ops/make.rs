@@ -19,32 +19,25 @@ use crate::state::rows::{self, Content, DentryRow, FIRST_COOKIE, InodeRow};
 use crate::state::view::Fault;
 
 pub(crate) struct Make<'a> {
-    pub parent: InodeId,
+    pub new: NewInode<'a>,
     pub name: &'a Name,
-    pub node: &'a NewNode,
-    pub mode: u16,
-    /// The bits to clear in `mode`, unless the parent has a default ACL.
-    pub umask: u16,
     pub exclusive: bool,
     /// Also open the file; the flags are for reading and for writing.
     pub open: Option<(bool, bool)>,
-    pub replication: Option<u8>,
-    /// A new directory is delegated to this session.
-    pub delegated: bool,
 }
 
 impl Make<'_> {
     pub fn apply(self, tx: &mut Tx<'_>, client: &Client<'_>) -> Result<OpReply, Failure> {
-        let directory = tree::directory(tx.view(), self.parent)?;
-        permission::require(tx.view(), self.parent, &directory, client.caller, EXECUTE)?;
-        match rows::dentry(tx.view(), self.parent, self.name)? {
+        let directory = tree::directory(tx.view(), self.new.parent)?;
+        permission::require(tx.view(), self.new.parent, &directory, client.caller, EXECUTE)?;
+        match rows::dentry(tx.view(), self.new.parent, self.name)? {
             Some(entry) => self.existing(tx, client, &entry),
             None => self.new_inode(tx, client, &directory),
         }
     }
 
     fn existing(&self, tx: &Tx<'_>, client: &Client<'_>, entry: &DentryRow) -> Result<OpReply, Failure> {
-        let wants_file = !self.exclusive && *self.node == NewNode::File;
+        let wants_file = !self.exclusive && *self.new.node == NewNode::File;
         match entry.kind {
             FileKind::File if wants_file => {}
             FileKind::Directory if wants_file => {
@@ -62,11 +55,9 @@ impl Make<'_> {
     }
 
     fn new_inode(&self, tx: &mut Tx<'_>, client: &Client<'_>, directory: &InodeRow) -> Result<OpReply, Failure> {
-        let Make { parent, node, mode, umask, replication, delegated, .. } = *self;
-        let (inode, row) =
-            NewInode { parent, node, mode, umask, replication, delegated }.allocate(tx, client, directory)?;
+        let (inode, row) = self.new.allocate(tx, client, directory)?;
         tx.put(InodeRow::key(inode), &row)?;
-        tree::insert(tx, self.parent, self.name, inode, row.kind(), client.now)?;
+        tree::insert(tx, self.new.parent, self.name, inode, row.kind(), client.now)?;
         // The leader must find the directory if it leaves the key's scope.
         if row.delegated_to().is_some()
             && Guard::of_session(tx, client.session)?.is_some_and(|guard| guard.is_confined())
@@ -86,14 +77,16 @@ impl Make<'_> {
     }
 }
 
-/// An inode that inherits from the directory `parent`. The fields are those of [`Make`].
+/// An inode that inherits from the directory `parent`.
 pub(crate) struct NewInode<'a> {
-    parent: InodeId,
-    node: &'a NewNode,
-    mode: u16,
-    umask: u16,
-    replication: Option<u8>,
-    delegated: bool,
+    pub parent: InodeId,
+    pub node: &'a NewNode,
+    pub mode: u16,
+    /// The bits to clear in `mode`, unless the parent has a default ACL.
+    pub umask: u16,
+    pub replication: Option<u8>,
+    /// A new directory is delegated to this session.
+    pub delegated: bool,
 }
 
 impl NewInode<'_> {
@@ -125,20 +118,8 @@ impl NewInode<'_> {
             FileKind::Symlink => (permission::of_new(directory, owner, 0, false).0, 0o777),
             _ => permission::of_new(directory, owner, self.mode, is_directory),
         };
-        let mut row = InodeRow {
-            mode,
-            nlink: if is_directory { 2 } else { 1 },
-            uid: owner.uid,
-            gid: if tx.for_hadoop { directory.gid } else { gid },
-            atime: client.now,
-            mtime: client.now,
-            ctime: client.now,
-            crtime: client.now,
-            version: 1,
-            content,
-            orphan: None,
-            xattrs: XattrKinds::NONE,
-        };
+        let gid = if tx.for_hadoop { directory.gid } else { gid };
+        let mut row = InodeRow { gid, ..InodeRow::new(content, mode, owner.uid, client.now) };
 
         let inode = match (client.chosen, client.qualifier) {
             (Some(chosen), _) => reserve::take(tx, client.session, chosen)?,

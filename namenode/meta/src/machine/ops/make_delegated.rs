@@ -3,11 +3,11 @@
 
 use dfs_proto::msg::delegation::EarlierFiles;
 use dfs_proto::msg::gateway::NewFile;
-use dfs_proto::msg::meta::{NewNode, OpReply};
+use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{Caller, ErrorKind, InodeId, Name};
 
 use crate::machine::apply::Client;
-use crate::machine::ops::make::Make;
+use crate::machine::ops::make::{Make, NewInode};
 use crate::machine::ops::{commit, delegate};
 use crate::machine::rules;
 use crate::machine::tx::{Failure, Tx, refuse};
@@ -18,7 +18,7 @@ pub(crate) fn apply(
     tx: &mut Tx<'_>,
     client: &Client<'_>,
     (parent, name): (InodeId, &Name),
-    NewFile { mode, umask, replication }: NewFile,
+    new: NewFile,
     read: bool,
     earlier: &EarlierFiles,
 ) -> Result<OpReply, Failure> {
@@ -29,8 +29,7 @@ pub(crate) fn apply(
     let writer = Client { caller: &Caller::ROOT, ..*client };
     let committed = commit::apply(tx, &writer, &earlier.chunks, &earlier.files, &earlier.hashes)?;
     delegate::give_back(tx, client, &earlier.returned)?;
-    let (node, open) = (&NewNode::File, Some((read, true)));
-    let make = Make { parent, name, node, mode, umask, exclusive: true, open, replication, delegated: false };
+    let make = Make { new: NewInode::file(parent, new), name, exclusive: true, open: Some((read, true)) };
     let (OpReply::Made { attr, grant: Some(grant), .. }, OpReply::Committed { files }) =
         (make.apply(tx, client)?, committed)
     else {

@@ -143,11 +143,11 @@ impl Content {
 row!(InodeRow in Inodes, key(inode: InodeId) = [inode]);
 
 impl InodeRow {
-    /// A directory that the namenodes create themselves. Its GID is 0, and it is not delegated.
-    pub(crate) fn empty_directory(parent: InodeId, mode: u16, uid: u32, now: Timestamp) -> InodeRow {
+    /// A new inode with one name. Its GID is 0.
+    pub(crate) fn new(content: Content, mode: u16, uid: u32, now: Timestamp) -> InodeRow {
         InodeRow {
             mode,
-            nlink: 2,
+            nlink: if content.kind() == FileKind::Directory { 2 } else { 1 },
             uid,
             gid: 0,
             atime: now,
@@ -155,10 +155,15 @@ impl InodeRow {
             ctime: now,
             crtime: now,
             version: 1,
-            content: Content::Directory { parent, next_cookie: FIRST_COOKIE, delegated_to: None },
+            content,
             orphan: None,
             xattrs: XattrKinds::NONE,
         }
+    }
+
+    /// A directory that the namenodes create themselves. Its GID is 0, and it is not delegated.
+    pub(crate) fn empty_directory(parent: InodeId, mode: u16, uid: u32, now: Timestamp) -> InodeRow {
+        InodeRow::new(Content::Directory { parent, next_cookie: FIRST_COOKIE, delegated_to: None }, mode, uid, now)
     }
 
     /// The inode whose row has this key; `None` for an invalid key.

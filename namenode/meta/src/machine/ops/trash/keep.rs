@@ -155,7 +155,7 @@ fn record(
     tx.totals.next_inode = InodeId(inode.0 + 1);
     tx.totals.counts.symlinks_and_specials += 1;
     let content = Content::Symlink { target: removed.name.as_bytes().to_vec() };
-    tx.put(InodeRow::key(inode), &InodeRow { nlink: 1, content, ..InodeRow::empty_directory(bin, 0o777, owner, now) })?;
+    tx.put(InodeRow::key(inode), &InodeRow::new(content, 0o777, owner, now))?;
     let name = record.to_name(inode, removed.at_s, removed.parent, &removed.name);
     let name = name.ok_or_else(|| Fault(format!("invalid name for the trash record {inode}")))?;
     tree::insert(tx, bin, &name, inode, FileKind::Symlink, now)
