@@ -217,10 +217,7 @@ impl LocalTree {
         if self.tops.contains_key(&directory) {
             return Ok(None);
         }
-        Ok(match rows::inode(&self.view, directory)?.map(|row| row.content) {
-            Some(Content::Directory { parent, .. }) if self.is_directory(parent) => Some(parent),
-            _ => None,
-        })
+        Ok(rows::parent_of(&self.view, directory)?.filter(|parent| self.is_directory(*parent)))
     }
 
     /// Whether every directory below this one is here. A directory has a link for each subdirectory.
@@ -481,9 +478,7 @@ impl LocalTree {
     /// Makes a directory a top of the copy, because its parent `above` has left the copy.
     fn make_top(&mut self, directory: InodeId, above: InodeId, name: Name) -> Result<(), Fault> {
         let Some(mut row) = rows::inode(&self.view, directory)? else { return Ok(()) };
-        if let Content::Directory { parent, .. } = &mut row.content {
-            *parent = InodeId::ROOT;
-        }
+        row.set_parent(InodeId::ROOT);
         self.put(InodeRow::key(directory), &row)?;
         self.tops.insert(directory, (above, Some(name)));
         Ok(())

@@ -8,7 +8,7 @@ use dfs_proto::{ChunkId, InodeId, Name, NodeId};
 
 use crate::inspect::health::Known;
 use crate::machine::links;
-use crate::state::rows::{self, ChunkState, Content};
+use crate::state::rows::{self, ChunkState};
 use crate::state::spread::Place;
 use crate::state::view::{Fault, View};
 
@@ -116,10 +116,7 @@ pub(crate) fn paths_among(
         while let Some(directory) = above.filter(|directory| *directory != InodeId::ROOT)
             && ancestors.insert(directory)
         {
-            above = match rows::inode(view, directory)?.map(|row| row.content) {
-                Some(Content::Directory { parent, .. }) => Some(parent),
-                _ => None,
-            };
+            above = rows::parent_of(view, directory)?;
         }
         fit += 1;
         if ancestors.len() >= ANCESTORS_MAX {

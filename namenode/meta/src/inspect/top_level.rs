@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use dfs_proto::{FileKind, InodeId, Name};
 
-use crate::state::rows::{self, Content};
+use crate::state::rows;
 use crate::state::view::{Fault, View};
 
 pub const UNKNOWN: InodeId = InodeId(0);
@@ -107,10 +107,8 @@ impl TopLevel {
 pub fn links_above(view: &dyn View, mut inode: InodeId) -> Result<Vec<Link>, Fault> {
     let mut links = Vec::new();
     while inode != InodeId::ROOT && inode != UNKNOWN && links.len() < DEPTH_MAX {
-        let link = match rows::inode(view, inode)?.map(|row| row.content) {
-            Some(Content::Directory { parent, .. }) => Link { inode, parent, is_directory: true },
-            _ => Link { inode, parent: UNKNOWN, is_directory: false },
-        };
+        let parent = rows::parent_of(view, inode)?;
+        let link = Link { inode, parent: parent.unwrap_or(UNKNOWN), is_directory: parent.is_some() };
         links.push(link);
         inode = link.parent;
     }

@@ -123,9 +123,7 @@ impl LocalTree {
             return Ok(());
         }
         let Some(mut row) = rows::inode(&self.view, directory)? else { return Ok(()) };
-        if let Content::Directory { parent, .. } = &mut row.content {
-            *parent = above;
-        }
+        row.set_parent(above);
         self.put(InodeRow::key(directory), &row)
     }
 

@@ -131,11 +131,10 @@ fn available_directory(
     {
         return Ok(None);
     }
-    if let Some(trash) = rows::trash(view)?.and_then(|row| row.directory) {
-        let is_in_bin = |row: InodeRow| matches!(row.content, Content::Directory { parent, .. } if parent == trash);
-        if directory == trash || parent == trash || rows::inode(view, parent)?.is_some_and(is_in_bin) {
-            return Ok(None);
-        }
+    if let Some(trash) = rows::trash(view)?.and_then(|row| row.directory)
+        && (directory == trash || parent == trash || rows::parent_of(view, parent)? == Some(trash))
+    {
+        return Ok(None);
     }
     with_xattr_bytes(view, directory, row, DIRECTORY_XATTR_BYTES)
 }

@@ -6,7 +6,7 @@ use dfs_proto::{ErrorKind, InodeId, Name, SnapshotId, trash};
 
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows::links::{LinkIndexRow, LinkRow};
-use crate::state::rows::{self, Content, DentryRow, DirIndexRow};
+use crate::state::rows::{self, DentryRow, DirIndexRow};
 use crate::state::view::{Fault, View};
 
 /// Older names that one command indexes. All other commands wait meanwhile.
@@ -102,6 +102,5 @@ pub(crate) fn is_trash((parent, name): &Link) -> bool {
 /// Whether this is one user's directory in the trash.
 pub(crate) fn is_bin(view: &dyn View, directory: InodeId) -> Result<bool, Fault> {
     let trash = rows::trash(view)?.and_then(|row| row.directory);
-    let content = rows::inode(view, directory)?.map(|row| row.content);
-    Ok(matches!(content, Some(Content::Directory { parent, .. }) if Some(parent) == trash))
+    Ok(rows::parent_of(view, directory)?.is_some_and(|parent| Some(parent) == trash))
 }

@@ -7,7 +7,7 @@ use dfs_proto::{ErrorKind, FileKind, InodeId, Name, SessionId};
 use crate::machine::command::Pruned;
 use crate::machine::delegated::{self, Touched};
 use crate::machine::tx::{Failure, refuse};
-use crate::state::rows::{self, Content, DirIndexRow, RECLAIM_QUEUE, RemovalRow};
+use crate::state::rows::{self, DirIndexRow, RECLAIM_QUEUE, RemovalRow};
 use crate::state::view::{Fault, View};
 
 /// The most entries in one `Command::Prune`. All other commands wait while it is applied.
@@ -105,7 +105,7 @@ pub fn lies_in(view: &dyn View, mut inode: InodeId, tops: &[InodeId]) -> Result<
         if tops.contains(&inode) {
             return Ok(true);
         }
-        let Some(Content::Directory { parent, .. }) = rows::inode(view, inode)?.map(|row| row.content) else { break };
+        let Some(parent) = rows::parent_of(view, inode)? else { break };
         if parent == mark {
             return Err(Fault(format!("the parents of inode {inode} form a cycle")));
         }

@@ -168,7 +168,7 @@ pub use domains::{
 pub(crate) use files::list_valid_names;
 pub use files::{
     Content, DentryRow, DirIndexRow, ExtentRow, FIRST_COOKIE, FileSpan, InodeRow, all_entries, dentry, extents_back,
-    extents_past, extents_touching, has_entries, inode, inodes, list_dir, list_names,
+    extents_past, extents_touching, has_entries, inode, inodes, list_dir, list_names, parent_of,
 };
 pub use hashes::HashesRow;
 pub use journals::{JournalRow, journal, journals};

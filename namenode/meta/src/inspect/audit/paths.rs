@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use dfs_proto::{FileKind, InodeId, Name, SessionId};
 
 use super::{Act, Action};
-use crate::state::rows::{self, Content};
+use crate::state::rows;
 use crate::state::view::{Fault, View};
 
 /// Inodes in each of the cache's two generations: about 30 MiB in all with names of ordinary length.
@@ -167,9 +167,7 @@ pub fn links_above(view: &dyn View, inodes: BTreeSet<InodeId>) -> Result<Vec<Lin
                 continue;
             }
             links.push((inode, None));
-            let Some(Content::Directory { parent, .. }) = rows::inode(view, inode)?.map(|row| row.content) else {
-                break;
-            };
+            let Some(parent) = rows::parent_of(view, inode)? else { break };
             let mut after = Some(0);
             while let Some(cookie) = after.filter(|_| budget > 0) {
                 let page = rows::list_dir(view, parent, cookie, PAGE)?;

@@ -7,7 +7,7 @@ use dfs_proto::InodeId;
 use super::Findings;
 use crate::machine::domain::{charge_of, inherited, inherited_counting};
 use crate::state::rows::owners::{charged_in, is_active};
-use crate::state::rows::{self, Charge, Content, DirIndexRow, DomainRow, DueRow, LifecycleRow, MemberRow, WalkRow};
+use crate::state::rows::{self, Charge, DirIndexRow, DomainRow, DueRow, LifecycleRow, MemberRow, WalkRow};
 use crate::state::view::{Fault, View};
 
 pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> {
@@ -130,8 +130,7 @@ fn check_entry(
     if is_right && !is_nested_wrongly && member.trashed_bytes.is_none() {
         return Ok(());
     }
-    let content = rows::inode(view, parent)?.map(|row| row.content);
-    if !matches!(content, Some(Content::Directory { parent, .. }) if Some(parent) == trash) {
+    if rows::parent_of(view, parent)?.is_none_or(|above| Some(above) != trash) {
         found.broken_inode(inode, format!("inode {inode} does not have the quota or policy of directory {parent}"));
     }
     Ok(())

@@ -2,7 +2,7 @@
 
 use dfs_proto::{FileKind, InodeId, Name};
 
-use crate::state::rows::{self, Content, DentryRow};
+use crate::state::rows::{self, DentryRow};
 use crate::state::view::{Fault, View};
 
 /// Names that a walk reads at a time.
@@ -23,10 +23,7 @@ pub(super) fn walk(
             levels.pop();
             continue;
         };
-        let is_child = |content| matches!(content, Content::Directory { parent, .. } if parent == directory);
-        let enters = kind == FileKind::Directory
-            && inode != top
-            && rows::inode(view, inode)?.is_some_and(|row| is_child(row.content));
+        let enters = kind == FileKind::Directory && inode != top && rows::parent_of(view, inode)? == Some(directory);
         visit(directory, inode, enters)?;
         if enters {
             levels.push(Level::new(inode));

@@ -145,7 +145,7 @@ fn count_name(
         tally.counted(Sum::Names(inode, kind as u8), 1);
     }
     if kind == FileKind::Directory
-        && let Some(Content::Directory { parent: recorded, .. }) = rows::inode(view, inode)?.map(|row| row.content)
+        && let Some(recorded) = rows::parent_of(view, inode)?
     {
         tally.counted(Sum::Links(parent), 1);
         if recorded != parent {

@@ -5,7 +5,7 @@ use dfs_proto::{ChunkId, InodeId};
 
 use super::subtree::walk;
 use crate::state::bitmap::Bitmap;
-use crate::state::rows::{self, Content};
+use crate::state::rows;
 use crate::state::view::{Fault, Table, View};
 
 /// Words of 64 numbers that one set holds, at some 30 bytes each.
@@ -77,13 +77,7 @@ pub(super) fn paths(view: &dyn View, root: InodeId, inodes: &[InodeId]) -> Resul
     if is_direct {
         return super::paths(view, inodes, usize::MAX);
     }
-    let parent_of = |directory: InodeId| -> Result<Option<InodeId>, Fault> {
-        Ok(match rows::inode(view, directory)?.map(|row| row.content) {
-            Some(Content::Directory { parent, .. }) => Some(parent),
-            _ => None,
-        })
-    };
-    let Some(above) = parent_of(root)?.filter(|_| root != InodeId::ROOT && !inodes.is_empty()) else {
+    let Some(above) = rows::parent_of(view, root)?.filter(|_| root != InodeId::ROOT && !inodes.is_empty()) else {
         return super::paths(view, inodes, if root == InodeId::ROOT { usize::MAX } else { NAMES_MAX });
     };
     let (mut wanted, mut parents) = (Bitmap::default(), vec![above]);
@@ -99,7 +93,7 @@ pub(super) fn paths(view: &dyn View, root: InodeId, inodes: &[InodeId]) -> Resul
     while let Some(directory) = parents.pop() {
         if !directories.contains(directory.0) {
             directories.insert(directory.0);
-            parents.extend(parent_of(directory)?);
+            parents.extend(rows::parent_of(view, directory)?);
         }
     }
     super::paths(&Restricted { view, inodes: &directories, chunks: &Bitmap::default() }, inodes, usize::MAX)

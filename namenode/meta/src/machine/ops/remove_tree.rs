@@ -215,9 +215,7 @@ fn is_delegated(tx: &Tx<'_>, directory: InodeId) -> Result<bool, Fault> {
 }
 
 fn set_parent(tx: &mut Tx<'_>, directory: InodeId, mut row: InodeRow, to: InodeId) -> Result<(), Fault> {
-    if let Content::Directory { parent, .. } = &mut row.content {
-        *parent = to;
-    }
+    row.set_parent(to);
     tx.put(InodeRow::key(directory), &row)
 }
 

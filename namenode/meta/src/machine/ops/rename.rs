@@ -11,7 +11,7 @@ use crate::machine::ops::{publish, rmdir, trash};
 use crate::machine::permission::{self, EXECUTE, WRITE};
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{reserved, rules, tree, version_times};
-use crate::state::rows::{self, Content, DentryRow, InodeRow};
+use crate::state::rows::{self, DentryRow, InodeRow};
 use crate::state::view::Fault;
 
 pub(crate) struct Rename<'a> {
@@ -207,10 +207,8 @@ fn lies_below(tx: &Tx<'_>, mut directory: InodeId, ancestor: InodeId) -> Result<
         if directory == InodeId::ROOT {
             return Ok(false);
         }
-        let Content::Directory { parent, .. } = tree::existing(tx.view(), directory)?.content else {
-            return Err(Fault(format!("parent inode {directory} is not a directory")));
-        };
-        directory = parent;
+        let parent = tree::existing(tx.view(), directory)?.parent();
+        directory = parent.ok_or_else(|| Fault(format!("parent inode {directory} is not a directory")))?;
     }
     Err(Fault(format!("the parents of inode {directory} form a cycle")))
 }
@@ -220,9 +218,7 @@ fn moved_to(tx: &mut Tx<'_>, client: &Client<'_>, inode: InodeId, to_parent: Ino
     let mut row = tree::existing(tx.view(), inode)?;
     version_times::named(tx, client, (inode, &mut row), to_parent)?;
     row.ctime = client.now;
-    if let Content::Directory { parent, .. } = &mut row.content {
-        *parent = to_parent;
-    }
+    row.set_parent(to_parent);
     Ok(tx.put(InodeRow::key(inode), &row)?)
 }
 

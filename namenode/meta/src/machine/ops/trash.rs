@@ -116,8 +116,7 @@ pub(crate) fn is_any_bin(tx: &Tx<'_>, inode: InodeId) -> Result<bool, Fault> {
 
 /// Whether this directory is a bin, in which the trash keeps removed entries.
 fn is_bin(tx: &Tx<'_>, inode: InodeId, trash: InodeId) -> Result<bool, Fault> {
-    let row = if inode == InodeId::ROOT { None } else { rows::inode(tx.view(), inode)? };
-    Ok(row.is_some_and(|row| matches!(row.content, Content::Directory { parent, .. } if parent == trash)))
+    Ok(inode != InodeId::ROOT && rows::parent_of(tx.view(), inode)? == Some(trash))
 }
 
 /// The directory for an entry of this owner that is removed from `parent`. Only its own owner and root can enter it.

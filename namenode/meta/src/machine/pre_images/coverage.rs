@@ -8,8 +8,8 @@ use dfs_proto::{ErrorKind, InodeId, SnapshotId};
 use super::SnapshotView;
 use crate::machine::tx::{Failure, refuse};
 use crate::machine::{groups, links};
+use crate::state::rows;
 use crate::state::rows::history::{PartialRow, RootRow};
-use crate::state::rows::{self, Content};
 use crate::state::view::{Fault, View};
 
 const TAGS: u64 = SnapshotId::LAST.0 + 1;
@@ -93,9 +93,7 @@ impl SnapshotView<'_> {
                 if is_wanted(directory)? {
                     return Ok(true);
                 }
-                if let Some(Content::Directory { parent, .. }) = rows::inode(self, directory)?.map(|row| row.content) {
-                    directory = parent;
-                }
+                directory = rows::parent_of(self, directory)?.unwrap_or(directory);
             }
         }
         Ok(false)

@@ -179,6 +179,18 @@ impl InodeRow {
         matches!(self.content, Content::Directory { .. })
     }
 
+    /// `None` unless the inode is a directory.
+    pub fn parent(&self) -> Option<InodeId> {
+        if let Content::Directory { parent, .. } = self.content { Some(parent) } else { None }
+    }
+
+    /// Moves a directory. The row of another inode records no parent, and stays as it is.
+    pub fn set_parent(&mut self, to: InodeId) {
+        if let Content::Directory { parent, .. } = &mut self.content {
+            *parent = to;
+        }
+    }
+
     /// The session to which the directory is delegated. The delegation is void if that session has ended.
     pub fn delegated_to(&self) -> Option<SessionId> {
         match self.content {
@@ -276,6 +288,11 @@ impl ExtentRow {
 
 pub fn inode(view: &dyn View, inode: InodeId) -> Result<Option<InodeRow>, Fault> {
     get(view, &InodeRow::key(inode))
+}
+
+/// `None` unless the inode is an existing directory.
+pub fn parent_of(view: &dyn View, directory: InodeId) -> Result<Option<InodeId>, Fault> {
+    Ok(inode(view, directory)?.and_then(|row| row.parent()))
 }
 
 /// Visits every inode in order of ids.
