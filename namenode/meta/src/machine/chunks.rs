@@ -2,16 +2,45 @@
 //! the chunks that need repair.
 
 use dfs_proto::chunk::{digest_shard, replica_digest};
-use dfs_proto::{ChunkId, Epoch, NodeId};
+use dfs_proto::limits::REPLICATION_MAX;
+use dfs_proto::{ChunkId, Epoch, ErrorKind, NodeId};
 
 use crate::machine::command::Event;
-use crate::machine::tx::Tx;
+use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{backup, classes, stripes};
 use crate::state::rows::{
     AttentionRow, ChunkRow, ChunkState, CompactionRow, LostEndRow, NodeChunkRow, NodeDigestRow, SessionChunkRow,
     lost_end,
 };
 use crate::state::view::Fault;
+
+/// Stores a new chunk on these datanodes, and returns its ID.
+pub(crate) fn create(
+    tx: &mut Tx<'_>,
+    state: ChunkState,
+    len: u32,
+    target: u8,
+    nodes: &[NodeId],
+) -> Result<ChunkId, Fault> {
+    let chunk = tx.totals.next_chunk;
+    tx.totals.next_chunk = ChunkId(chunk.0 + 1);
+    tx.totals.counts.chunks += 1;
+    let row = ChunkRow { state, epoch: Epoch::FIRST, len, live_bytes: 0, target, replicas: nodes.to_vec() };
+    tx.put(ChunkRow::key(chunk), &row)?;
+    for node in nodes {
+        tx.put(NodeChunkRow::key(*node, chunk), &NodeChunkRow)?;
+    }
+    Ok(chunk)
+}
+
+/// Refuses a number of replicas that no chunk can have.
+pub(crate) fn require_valid_replication(replication: u8) -> Result<(), Failure> {
+    if replication == 0 || replication > REPLICATION_MAX {
+        let message = format!("replication must be between 1 and {REPLICATION_MAX}, not {replication}");
+        return Err(refuse(ErrorKind::InvalidArgument, message));
+    }
+    Ok(())
+}
 
 /// Seals an open chunk at its committed length, with `kept` as its replicas. The epoch rises, so that no writer can
 /// append under the old one. A chunk without live bytes is deleted at once, unless a backup may name it.
@@ -38,6 +67,12 @@ pub(crate) fn seal(tx: &mut Tx<'_>, chunk: ChunkId, row: ChunkRow, kept: Vec<Nod
     Ok(())
 }
 
+/// As [`seal`], with all of the chunk's replicas.
+pub(crate) fn seal_everywhere(tx: &mut Tx<'_>, chunk: ChunkId, row: ChunkRow) -> Result<(), Fault> {
+    let replicas = row.replicas.clone();
+    seal(tx, chunk, row, replicas)
+}
+
 /// Deletes the rows of a sealed chunk; orders then delete its replicas. IDs are never reused, so a replica that turns
 /// up later is known to be obsolete. A member of a stripe stays until the stripe ends.
 pub(crate) fn delete(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) -> Result<(), Fault> {
@@ -45,17 +80,12 @@ pub(crate) fn delete(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) -> Result<
         return Ok(());
     }
     for node in &row.replicas {
-        tx.delete(NodeChunkRow::key(*node, chunk));
         flip_digest(tx, *node, chunk, row)?;
     }
     tx.delete(AttentionRow::key(chunk));
     tx.delete(LostEndRow::key(chunk));
     tx.delete(CompactionRow::key(chunk));
-    classes::forget(tx, chunk)?;
-    tx.delete(ChunkRow::key(chunk));
-    tx.totals.counts.chunks = crate::machine::usage::shifted(tx.totals.counts.chunks, -1, "chunks")?;
-    tx.event(Event::ChunkDeleted { chunk, epoch: row.epoch, replicas: row.replicas.clone() });
-    Ok(())
+    forget(tx, chunk, row)
 }
 
 /// Seals the new chunk of a compaction, which all its datanodes have written, under the epoch that they have. The
@@ -69,8 +99,9 @@ pub(crate) fn compacted(tx: &mut Tx<'_>, chunk: ChunkId, row: ChunkRow) -> Resul
     record_attention(tx, chunk, &row)
 }
 
-/// Deletes the new chunk of an abandoned compaction. A replica that turns up later is known to be obsolete.
-pub(crate) fn forget_compaction(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) -> Result<(), Fault> {
+/// Deletes the rows that every chunk has. That is all for the new chunk of an abandoned compaction, which was never
+/// sealed. A replica that turns up later is known to be obsolete.
+pub(crate) fn forget(tx: &mut Tx<'_>, chunk: ChunkId, row: &ChunkRow) -> Result<(), Fault> {
     for node in &row.replicas {
         tx.delete(NodeChunkRow::key(*node, chunk));
     }

@@ -7,7 +7,7 @@ use crate::machine::chunk_keys::ChunkKeys;
 use crate::machine::domain::{self, Check};
 use crate::machine::ops::{compact, recover};
 use crate::machine::tx::{Failure, Tx};
-use crate::machine::{classes, groups, rules, secrets};
+use crate::machine::{chunks, classes, groups, rules, secrets};
 use crate::state::rows::session_journals::{SessionJournalRow, session_journals};
 use crate::state::rows::{self, BackupsRow, ChunkRow, FencingRow, JournalRow, NamenodeIds, Pin, SafeModeRow};
 use crate::state::view::{Change, Fault, View};
@@ -145,13 +145,7 @@ fn end_sessions(tx: &mut Tx<'_>, floor: Epoch) -> Result<(), Failure> {
         if let Some(row) = rows::chunk(tx.view(), chunk)?.filter(|row| !row.is_sealed())
             && rows::session(tx.view(), session)?.is_none()
         {
-            let replicas = row.replicas.clone();
-            crate::machine::chunks::seal(
-                tx,
-                chunk,
-                ChunkRow { epoch: recover::later_epoch(row.epoch, floor), ..row },
-                replicas,
-            )?;
+            chunks::seal_everywhere(tx, chunk, ChunkRow { epoch: recover::later_epoch(row.epoch, floor), ..row })?;
         }
         tx.delete(JournalRow::key(inode));
     }

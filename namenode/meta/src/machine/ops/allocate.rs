@@ -1,13 +1,13 @@
 //! Allocate: new chunks for a session to append to.
 
-use dfs_proto::limits::{ALLOCATE_MAX, REPLICATION_MAX};
+use dfs_proto::limits::ALLOCATE_MAX;
 use dfs_proto::msg::meta::{ChunkLocation, OpReply, ReplicaAt};
-use dfs_proto::{ChunkId, Epoch, ErrorKind, NodeId};
+use dfs_proto::{Epoch, ErrorKind, NodeId};
 
 use crate::machine::apply::Client;
-use crate::machine::rules;
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::state::rows::{self, ChunkRow, ChunkState, NodeChunkRow, SessionChunkRow};
+use crate::machine::{chunks, rules};
+use crate::state::rows::{self, ChunkState, SessionChunkRow};
 
 /// `placement` has the leader's choice of datanodes for each chunk. It may have fewer than `replication`, because
 /// repair adds the missing replicas after the chunk is sealed.
@@ -22,10 +22,7 @@ pub(crate) fn apply(
         let message = format!("a request can allocate 1 to {ALLOCATE_MAX} chunks, not {count}");
         return Err(refuse(ErrorKind::InvalidArgument, message));
     }
-    if replication == 0 || replication > REPLICATION_MAX {
-        let message = format!("replication must be between 1 and {REPLICATION_MAX}, not {replication}");
-        return Err(refuse(ErrorKind::InvalidArgument, message));
-    }
+    chunks::require_valid_replication(replication)?;
     if placement.len() != usize::from(count) || placement.iter().any(Vec::is_empty) {
         return Err(refuse(ErrorKind::NoSpace, "no datanode has enough free space"));
     }
@@ -56,23 +53,9 @@ fn allocate(tx: &mut Tx<'_>, client: &Client<'_>, replication: u8, nodes: &[Node
         return Err(refuse(ErrorKind::Unavailable, "the placement has too many nodes or a duplicate node"));
     }
 
-    let chunk = tx.totals.next_chunk;
-    tx.totals.next_chunk = ChunkId(chunk.0 + 1);
-    tx.totals.counts.chunks += 1;
-    let row = ChunkRow {
-        state: ChunkState::Open { session: client.session },
-        epoch: Epoch::FIRST,
-        len: 0,
-        live_bytes: 0,
-        target: replication,
-        replicas: nodes.to_vec(),
-    };
-    tx.put(ChunkRow::key(chunk), &row)?;
+    let chunk = chunks::create(tx, ChunkState::Open { session: client.session }, 0, replication, nodes)?;
     tx.put(SessionChunkRow::key(client.session, chunk), &SessionChunkRow)?;
-    for node in nodes {
-        tx.put(NodeChunkRow::key(*node, chunk), &NodeChunkRow)?;
-    }
-    Ok(ChunkLocation { chunk, epoch: row.epoch, len: 0, replicas, capability: None })
+    Ok(ChunkLocation { chunk, epoch: Epoch::FIRST, len: 0, replicas, capability: None })
 }
 
 #[cfg(test)]

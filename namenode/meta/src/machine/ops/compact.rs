@@ -10,7 +10,7 @@ use crate::machine::chunks;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::usage::Usage;
 use crate::state::extents;
-use crate::state::rows::{self, ChunkRow, ChunkState, CompactionRow, Content, ExtentRow, NodeChunkRow};
+use crate::state::rows::{self, ChunkRow, ChunkState, CompactionRow, Content, ExtentRow};
 use crate::state::view::Fault;
 
 pub(crate) fn begin(
@@ -45,21 +45,7 @@ pub(crate) fn begin(
         return Err(refuse(ErrorKind::Unavailable, message));
     }
 
-    let chunk = tx.totals.next_chunk;
-    tx.totals.next_chunk = ChunkId(chunk.0 + 1);
-    tx.totals.counts.chunks += 1;
-    let row = ChunkRow {
-        state: ChunkState::Compacting,
-        epoch: Epoch::FIRST,
-        len,
-        live_bytes: 0,
-        target,
-        replicas: nodes.to_vec(),
-    };
-    tx.put(ChunkRow::key(chunk), &row)?;
-    for node in nodes {
-        tx.put(NodeChunkRow::key(*node, chunk), &NodeChunkRow)?;
-    }
+    let chunk = chunks::create(tx, ChunkState::Compacting, len, target, nodes)?;
     if let Some((first, _)) = sources.first() {
         crate::machine::classes::inherit(tx, *first, chunk)?;
     }
@@ -160,7 +146,7 @@ fn relocate_one(
 
 pub(crate) fn end(tx: &mut Tx<'_>, chunk: ChunkId) -> Result<(), Failure> {
     if let Some(row) = rows::chunk(tx.view(), chunk)?.filter(|row| row.state == ChunkState::Compacting) {
-        chunks::forget_compaction(tx, chunk, &row)?;
+        chunks::forget(tx, chunk, &row)?;
     }
     tx.delete_if_present(CompactionRow::key(chunk))?;
     Ok(())

@@ -3,7 +3,7 @@
 use dfs_proto::limits::JOURNAL_RANGES_MAX;
 use dfs_proto::msg::meta::OpReply;
 use dfs_proto::msg::qualifier::Qualifier;
-use dfs_proto::{Caller, ChunkId, ErrorKind, Extent, InodeId, NodeId, SessionId, Timestamp};
+use dfs_proto::{Caller, ChunkId, ErrorKind, Extent, InodeId, SessionId, Timestamp};
 
 use crate::machine::apply::Client;
 use crate::machine::command::Event;
@@ -72,10 +72,7 @@ pub(crate) fn forget(tx: &mut Tx<'_>, inode: InodeId) -> Result<(), Fault> {
     }
     // The end of the session has left the chunk open.
     match rows::chunk(tx.view(), chunk)?.filter(|row| row.state == ChunkState::Open { session }) {
-        Some(row) => {
-            let replicas = row.replicas.clone();
-            chunks::seal(tx, chunk, row, replicas)
-        }
+        Some(row) => chunks::seal_everywhere(tx, chunk, row),
         None => Ok(()),
     }
 }
@@ -121,8 +118,7 @@ impl RollForward<'_> {
                 commit::change_files(tx, &client, &[change])?;
                 row = commit::open_chunk(tx, session, chunk)?;
             }
-            let replicas: Vec<NodeId> = row.replicas.clone();
-            chunks::seal(tx, chunk, row, replicas)?;
+            chunks::seal_everywhere(tx, chunk, row)?;
         }
         tx.delete(JournalRow::key(inode));
         Ok(())

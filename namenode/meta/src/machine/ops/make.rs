@@ -1,7 +1,7 @@
 //! Make: a new file, directory, symlink or special file under a new name; or, for O_CREAT without
 //! O_EXCL, the regular file that has the name already.
 
-use dfs_proto::limits::{PATH_MAX, REPLICATION_MAX};
+use dfs_proto::limits::PATH_MAX;
 use dfs_proto::msg::gateway::NewFile;
 use dfs_proto::msg::meta::{NewNode, OpReply};
 use dfs_proto::msg::qualifier::Qualifier;
@@ -13,7 +13,7 @@ use crate::machine::ops::{delegate, reserve, trash};
 use crate::machine::permission::{self, EXECUTE, READ, WRITE};
 use crate::machine::scope::Guard;
 use crate::machine::tx::{Failure, Tx, refuse};
-use crate::machine::{rules, tree, xattrs};
+use crate::machine::{chunks, rules, tree, xattrs};
 use crate::state::acl::{self, Which};
 use crate::state::rows::{self, Content, DentryRow, FIRST_COOKIE, InodeRow};
 use crate::state::view::Fault;
@@ -168,10 +168,7 @@ impl NewInode<'_> {
                 let inherited =
                     if tx.has_domains { domain::policy_of(tx.view(), self.parent)?.replication } else { None };
                 let replication = self.replication.or(inherited).unwrap_or(tx.config()?.default_replication);
-                if replication == 0 || replication > REPLICATION_MAX {
-                    let message = format!("replication must be between 1 and {REPLICATION_MAX}, not {replication}");
-                    return Err(refuse(ErrorKind::InvalidArgument, message));
-                }
+                chunks::require_valid_replication(replication)?;
                 Content::File { size_bytes: 0, mapped_bytes: 0, replication }
             }
             NewNode::Directory => Content::Directory {

@@ -82,8 +82,7 @@ fn end(tx: &mut Tx<'_>, session: SessionId) -> Result<(), Failure> {
         }
         let row = rows::chunk(tx.view(), chunk)?
             .ok_or_else(|| Fault(format!("session {session} lists open chunk {chunk}, which does not exist")))?;
-        let replicas = row.replicas.clone();
-        chunks::seal(tx, chunk, row, replicas)?;
+        chunks::seal_everywhere(tx, chunk, row)?;
     }
     let heir = tx.get(&HeirRow::key(session))?;
     if heir.is_some() {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use dfs_proto::limits::{FILE_MAX, REPLICATION_MAX};
+use dfs_proto::limits::FILE_MAX;
 use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{Caller, ChunkId, ErrorKind, InodeId, SetAttr, SetTime};
 
@@ -249,10 +249,7 @@ fn change_replication(
     let Content::File { replication, .. } = &mut row.content else {
         return Err(refuse(ErrorKind::InvalidArgument, "replication can only be set on regular files"));
     };
-    if wanted == 0 || wanted > REPLICATION_MAX {
-        let message = format!("replication must be between 1 and {REPLICATION_MAX}, not {wanted}");
-        return Err(refuse(ErrorKind::InvalidArgument, message));
-    }
+    chunks::require_valid_replication(wanted)?;
     *replication = wanted;
     tx.put(InodeRow::key(inode), row)?;
 

@@ -14,8 +14,8 @@ use crate::machine::compactable::Purpose;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{chunks, rules};
 use crate::state::rows::{
-    self, ChunkRow, ChunkState, CodingRow, CompactionRow, DueCodingRow, ListedStripeRow, NodeChunkRow, RetainedRow,
-    StripeCountsRow, StripeList, StripeMember, StripeRow,
+    self, ChunkRow, ChunkState, CodingRow, CompactionRow, DueCodingRow, ListedStripeRow, RetainedRow, StripeCountsRow,
+    StripeList, StripeMember, StripeRow,
 };
 use crate::state::view::{Fault, View};
 
@@ -99,12 +99,7 @@ fn begin(tx: &mut Tx<'_>, scheme: Scheme, data: &[ChunkId], homes: &[NodeId]) ->
     }
     let len = members.iter().map(|member| member.len).max().unwrap_or(0).next_multiple_of(BLOCK);
     for home in homes[data.len()..].iter().copied() {
-        let chunk = tx.totals.next_chunk;
-        tx.totals.next_chunk = ChunkId(chunk.0 + 1);
-        tx.totals.counts.chunks += 1;
-        let (state, epoch) = (ChunkState::Compacting, Epoch::FIRST);
-        tx.put(ChunkRow::key(chunk), &ChunkRow { state, epoch, len, live_bytes: 0, target: 1, replicas: vec![home] })?;
-        tx.put(NodeChunkRow::key(home, chunk), &NodeChunkRow)?;
+        let chunk = chunks::create(tx, ChunkState::Compacting, len, 1, &[home])?;
         crate::machine::classes::inherit(tx, members[0].chunk, chunk)?;
         put_coding(tx, chunk, CodingRow { wanted: None, stripe: Some(id), coded: true, replication: 1, floor: 0 })?;
         members.push(StripeMember { chunk, len, home, hash: 0 });
@@ -229,7 +224,7 @@ pub(crate) fn remove(tx: &mut Tx<'_>, id: ChunkId, stripe: &StripeRow) -> Result
     for (chunk, need) in unneeded {
         let row = existing(tx.view(), chunk)?;
         if row.state == ChunkState::Compacting {
-            chunks::forget_compaction(tx, chunk, &row)?;
+            chunks::forget(tx, chunk, &row)?;
         } else if retention::retain_member(tx, chunk, &need)? {
             put_target(tx, chunk, row, need.replicas)?;
         } else {
