@@ -47,9 +47,7 @@ impl From<MigrationCommand> for Command {
 }
 
 pub(crate) fn apply(tx: &mut Tx<'_>, command: &MigrationCommand) -> Result<(), Failure> {
-    if !rules::hold(tx.view(), 8)? {
-        return Err(refuse(ErrorKind::NotSupported, "this feature is off until the upgrade is finalized"));
-    }
+    rules::require(tx, 8)?;
     let mut all = migrations(tx.view())?;
     match *command {
         MigrationCommand::DeclareRoot { session, root } => {

@@ -26,9 +26,7 @@ pub(super) fn track(
     directory: InodeId,
     tracking: Tracking,
 ) -> Result<OpReply, Failure> {
-    if !rules::hold(tx.view(), 8)? {
-        return Err(refuse(ErrorKind::NotSupported, "this feature is off until the upgrade is finalized"));
-    }
+    rules::require(tx, 8)?;
     if client.caller.uid != 0 {
         return Err(refuse(ErrorKind::NotPermitted, "only root may run a mirror"));
     }

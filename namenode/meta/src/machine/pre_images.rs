@@ -70,11 +70,7 @@ impl<'v> SnapshotView<'v> {
 
     /// Whether the inode was created after the snapshot.
     pub fn predates(&self, inode: InodeId) -> Result<bool, Fault> {
-        let key = InodeRow::key(inode);
-        Ok(match noted(self.view, Table::Inodes, key.bytes(), (self.snapshot, self.last))? {
-            Some(PreImageRow(row)) => row.is_none(),
-            None => self.view.get(Table::Inodes, key.bytes())?.is_none(),
-        })
+        Ok(value_at(self.view, Table::Inodes, InodeRow::key(inode).bytes(), (self.snapshot, self.last))?.is_none())
     }
 
     /// The quota and policy that a directory had, if they have changed since.
@@ -141,10 +137,7 @@ impl View for SnapshotView<'_> {
         if table.pre_image_code().is_none() {
             return self.view.get(table, key);
         }
-        let row = match noted(self.view, table, key, (self.snapshot, self.last))? {
-            Some(PreImageRow(row)) => row,
-            None => self.view.get(table, key)?,
-        };
+        let row = value_at(self.view, table, key, (self.snapshot, self.last))?;
         // A snapshot has no path to a file that was unlinked, and the file's other rows have no pre-images.
         Ok(match row {
             Some(row) if table == Table::Inodes && !is_named(key, &row)? => None,
@@ -235,6 +228,19 @@ pub fn noted(
     snapshots: (SnapshotId, SnapshotId),
 ) -> Result<Option<PreImageRow>, Fault> {
     first_saved(view, |snapshot| PreImageRow::key(table, key, snapshot), snapshots)
+}
+
+/// The value that a row had in the first of this range of snapshots: its pre-image, or else its present value.
+pub(crate) fn value_at(
+    view: &dyn View,
+    table: Table,
+    key: &[u8],
+    snapshots: (SnapshotId, SnapshotId),
+) -> Result<Option<Vec<u8>>, Fault> {
+    match noted(view, table, key, snapshots)? {
+        Some(PreImageRow(row)) => Ok(row),
+        None => view.get(table, key),
+    }
 }
 
 fn first_saved(

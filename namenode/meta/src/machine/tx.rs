@@ -215,11 +215,7 @@ impl<'v> Tx<'v> {
             return Ok(known);
         }
         let key = InodeRow::key(inode);
-        let row = match pre_images::noted(&self.rows, Table::Inodes, key.bytes(), (newest, last))? {
-            Some(PreImageRow(row)) => row,
-            None => self.rows.get(Table::Inodes, key.bytes())?,
-        };
-        let was_named = match row {
+        let was_named = match pre_images::value_at(&self.rows, Table::Inodes, key.bytes(), (newest, last))? {
             None => false,
             Some(row) if pre_images::is_named(key.bytes(), &row)? => true,
             Some(_) => {

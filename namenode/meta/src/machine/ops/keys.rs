@@ -44,9 +44,7 @@ pub(crate) fn register(tx: &mut Tx<'_>, key: &KeyInfo) -> Result<(), Failure> {
 /// Precedes the record of a key for one user, in the same command. Clients cache the groups, so an existing key cannot
 /// get others.
 pub(crate) fn record_groups(tx: &mut Tx<'_>, key: &KeyInfo, groups: &[u32]) -> Result<(), Failure> {
-    if !rules::hold(tx.view(), KEY_GROUPS_RULES)? {
-        return Err(refuse(ErrorKind::NotSupported, "this feature is off until the upgrade is finalized"));
-    }
+    rules::require(tx, KEY_GROUPS_RULES)?;
     if !matches!(key.scope.users, Users::Only { .. }) || groups.len() > GROUPS_MAX {
         let text = format!("only a key for one user can have supplementary groups, and at most {GROUPS_MAX}");
         return Err(refuse(ErrorKind::InvalidArgument, text));

@@ -4,7 +4,7 @@
 
 use dfs_proto::SnapshotId;
 
-use super::{is_named, noted};
+use super::{is_named, value_at};
 use crate::machine::rules;
 use crate::machine::tx::Tx;
 use crate::state::rows::{
@@ -58,10 +58,7 @@ pub(crate) fn add(
     let mut group = newest;
     if table != Table::Inodes {
         let owner = InodeRow::key(rows::owner(table, key)?);
-        let row = match noted(tx.view(), Table::Inodes, owner.bytes(), (newest, last))? {
-            Some(PreImageRow(row)) => row,
-            None => tx.view().get(Table::Inodes, owner.bytes())?,
-        };
+        let row = value_at(tx.view(), Table::Inodes, owner.bytes(), (newest, last))?;
         if !row.map_or(Ok(false), |row| is_named(owner.bytes(), &row))? {
             group = NAMELESS;
         }
