@@ -18,16 +18,6 @@ impl LocalTree {
     pub fn install(
         &mut self,
         pages: &[DelegatedDirectory],
-        held: bool,
-        is_outdated: &dyn Fn(InodeId) -> bool,
-    ) -> Result<(Vec<InodeId>, Vec<InodeId>), Fault> {
-        self.install_with_xattrs(pages, &Vec::new(), held, is_outdated)
-    }
-
-    /// As `install`, for a reply that has extended attributes.
-    pub fn install_with_xattrs(
-        &mut self,
-        pages: &[DelegatedDirectory],
         xattrs: &DelegatedXattrs,
         held: bool,
         is_outdated: &dyn Fn(InodeId) -> bool,

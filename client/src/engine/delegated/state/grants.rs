@@ -288,7 +288,7 @@ impl State {
                 || links.contains(&inode)
                 || is_leaving && Some(inode) != parent
         };
-        let (directories, files) = tree.install_with_xattrs(&delegation.directories, xattrs, held, &is_outdated)?;
+        let (directories, files) = tree.install(&delegation.directories, xattrs, held, &is_outdated)?;
         self.tree = Some(tree);
         let new = delegation.directories.iter().skip(usize::from(held)).map(|page| page.attr.inode);
         let new: Vec<_> = new.filter(|directory| !directories.contains(directory)).collect();

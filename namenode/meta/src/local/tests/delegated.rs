@@ -59,7 +59,7 @@ impl Pair {
             OpReply::DelegatedWithXattrs(granted, xattrs, domains) => (granted, xattrs, domains),
             other => panic!("{other:?}"),
         };
-        self.tree.install_with_xattrs(&granted.directories, &xattrs, held, &|_| false).unwrap();
+        self.tree.install(&granted.directories, &xattrs, held, &|_| false).unwrap();
         self.tree.record_domains(&domains);
         Ok(granted.directories)
     }
