@@ -164,6 +164,12 @@ impl Namenode {
         self.leader_term.require(self.process.config.node, self.consensus.leader())
     }
 
+    /// As `leading`, and waits until the rows include everything that was committed before the call.
+    pub async fn confirm_leading(&self) -> Result<u64, WireError> {
+        let term = self.leading()?;
+        self.read_barrier().await.map(|()| term)
+    }
+
     /// Whether the cluster was restored or recovered, and has not left safe mode. Only a leader may ask.
     pub fn in_safe_mode(&self) -> bool {
         if self.safe_mode_is_off.load(Ordering::Relaxed) {

@@ -43,8 +43,7 @@ pub async fn answer(
         }
         AdminRequest::Fsck { root } => super::check::run(namenode, caller, root).await.map(AdminReply::Fsck),
         AdminRequest::FileInfoPage { inode, from } => {
-            namenode.leading()?;
-            namenode.read_barrier().await?;
+            namenode.confirm_leading().await?;
             let me = namenode.clone();
             let page =
                 namenode.read_long(move |view| query::file_info_page(view, inode, from, &|node| me.liveness(node)));
@@ -126,8 +125,7 @@ pub fn mark_damaged(namenode: &Namenode, mut info: FileInfo) -> FileInfo {
 }
 
 pub async fn clients(namenode: &Namenode) -> Result<Vec<ClientStatus>, WireError> {
-    namenode.leading()?;
-    namenode.read_barrier().await?;
+    namenode.confirm_leading().await?;
     let (sessions, now) = (namenode.read(rows::sessions)?, Instant::now());
     let status = |(session, row): (SessionId, SessionRow)| ClientStatus {
         session,

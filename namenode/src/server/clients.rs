@@ -10,8 +10,7 @@ use super::{eviction, lock_list};
 use crate::namenode::Namenode;
 
 pub async fn answer(namenode: &Arc<Namenode>, key: NodeId, request: ClientsRequest) -> Result<ClientsReply, WireError> {
-    namenode.leading()?;
-    namenode.read_barrier().await?;
+    namenode.confirm_leading().await?;
     match request {
         ClientsRequest::Locks { only } => return lock_list::list(namenode, only).await.map(ClientsReply::Locks),
         ClientsRequest::Evict { session } => {

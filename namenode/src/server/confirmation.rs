@@ -19,8 +19,7 @@ pub fn require(namenode: &Namenode, key: NodeId) -> Result<(), WireError> {
 
 /// A restricted key learns nothing about other clients.
 pub async fn list(namenode: &Namenode, asker: NodeId) -> Result<ServiceReply, WireError> {
-    namenode.leading()?;
-    namenode.read_barrier().await?;
+    namenode.confirm_leading().await?;
     let mut keys = namenode.read(confirmed_keys)?;
     if let Some(clients) = keys.clients.as_mut().filter(|_| is_restricted(asker)) {
         clients.retain(|id| *id == asker);

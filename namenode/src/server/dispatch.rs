@@ -190,8 +190,7 @@ async fn carry_out(
             Box::pin(protection::answer(namenode, peer, caller, request)).await?.into()
         }
         MetaRequest::Blame { from } => {
-            namenode.leading()?;
-            namenode.read_barrier().await?;
+            namenode.confirm_leading().await?;
             ServiceReply::Blame(
                 namenode.read_long(move |view| dfs_meta::inspect::history::blame::blame(view, from)).await??,
             )
@@ -239,8 +238,7 @@ async fn carry_out(
             Box::pin(check::run_steps(namenode, send, from, budget_ms)).await?.into()
         }
         MetaRequest::Time => {
-            namenode.leading()?;
-            namenode.read_barrier().await?;
+            namenode.confirm_leading().await?;
             ServiceReply::Time { now: namenode.consensus.now(), agreed: namenode.consensus.clock().agreed() }.into()
         }
         MetaRequest::DiskSpace => {

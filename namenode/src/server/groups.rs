@@ -98,8 +98,7 @@ pub async fn answer(namenode: &Arc<Namenode>, peer: NodeId, request: GroupsReque
         require_from_first(namenode, peer)?;
     }
     if !matches!(request, GroupsRequest::Share { .. }) {
-        namenode.leading()?;
-        namenode.read_barrier().await?;
+        namenode.confirm_leading().await?;
     }
     match request {
         GroupsRequest::List => namenode.read(list).map(GroupsReply::List),

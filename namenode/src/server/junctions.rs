@@ -35,8 +35,7 @@ pub async fn answer(
     key: NodeId,
     request: JunctionRequest,
 ) -> Result<JunctionReply, WireError> {
-    namenode.leading()?;
-    namenode.read_barrier().await?;
+    namenode.confirm_leading().await?;
     let scope = namenode.read(|view| scope::of_key(view, key))??;
     match request {
         JunctionRequest::List { caller, below, from } => {

@@ -60,8 +60,7 @@ pub fn check_restricted(
 
 pub async fn answer(namenode: &Arc<Namenode>, peer: PeerIdentity, request: KeyRequest) -> Result<KeyReply, WireError> {
     if !matches!(request, KeyRequest::Expiring | KeyRequest::Generations) {
-        namenode.leading()?;
-        namenode.read_barrier().await?;
+        namenode.confirm_leading().await?;
     }
     match request {
         KeyRequest::Register(key) => Box::pin(register(namenode, key, None)).await.map(|()| KeyReply::Done),
@@ -102,8 +101,7 @@ pub async fn answer(namenode: &Arc<Namenode>, peer: PeerIdentity, request: KeyRe
 /// `MetaRequest::RegisterUserKey`.
 pub async fn register_user(namenode: &Arc<Namenode>, key: KeyInfo, groups: Vec<u32>) -> Result<(), WireError> {
     super::groups::require_first(namenode)?;
-    namenode.leading()?;
-    namenode.read_barrier().await?;
+    namenode.confirm_leading().await?;
     register(namenode, key, Some(groups)).await
 }
 
@@ -116,8 +114,7 @@ pub async fn supplementary_groups(
     if is_restricted(sender) && sender != key {
         return Err(refusals::restricted_key());
     }
-    namenode.leading()?;
-    namenode.read_barrier().await?;
+    namenode.confirm_leading().await?;
     namenode.read(|view| key_groups(view, key))
 }
 

@@ -49,8 +49,7 @@ pub async fn record_ends(namenode: &Namenode, sessions: &[SessionId]) -> Result<
 }
 
 pub async fn settle(namenode: &Namenode, holder: NodeId, session: SessionId) -> Result<(), WireError> {
-    namenode.leading()?;
-    namenode.read_barrier().await?;
+    namenode.confirm_leading().await?;
     if namenode.read(|view| rows::session(view, session))?.is_some_and(|row| row.holder == holder) {
         return Err(WireError::new(ErrorKind::Unavailable, "the session has not ended yet"));
     }
@@ -88,16 +87,14 @@ pub async fn reported(
 }
 
 pub async fn count_unsettled(namenode: &Namenode) -> Result<ServiceReply, WireError> {
-    namenode.leading()?;
-    namenode.read_barrier().await?;
+    namenode.confirm_leading().await?;
     let count = namenode.read(losses)?.values().filter(|row| row.is_unsettled).count();
     Ok(ServiceReply::UnsettledMounts(count as u32))
 }
 
 /// Lists the warnings, those with a known count first. `acknowledge` ends all of them.
 pub async fn list(namenode: &Namenode, acknowledge: bool) -> Result<Vec<LostChanges>, WireError> {
-    namenode.leading()?;
-    namenode.read_barrier().await?;
+    namenode.confirm_leading().await?;
     let mut list = namenode.read(losses)?;
     list.retain(|_, row| row.warns());
     if acknowledge {

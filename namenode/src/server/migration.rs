@@ -29,8 +29,7 @@ pub async fn answer(
     key: NodeId,
     request: MigrationRequest,
 ) -> Result<MigrationReply, WireError> {
-    let term = namenode.leading()?;
-    namenode.read_barrier().await?;
+    let term = namenode.confirm_leading().await?;
     if !matches!(
         request,
         MigrationRequest::DeclareRoot { .. }

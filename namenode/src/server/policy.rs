@@ -25,8 +25,7 @@ const RENEWAL_MARGIN_MS: i64 = 1000;
 const ENABLE_WAIT_MAX_MS: i64 = 30_000;
 
 pub async fn answer(namenode: &Arc<Namenode>, request: PolicyRequest) -> Result<AdminReply, WireError> {
-    namenode.leading()?;
-    namenode.read_barrier().await?;
+    namenode.confirm_leading().await?;
     match request {
         PolicyRequest::List { from } => {
             namenode.read_long(move |view| domains::list(view, from)).await.map(AdminReply::QuotaDomain)

@@ -28,8 +28,7 @@ pub async fn answer(
     request: ProtectionRequest,
 ) -> Result<ServiceReply, WireError> {
     client::check_caller(&caller)?;
-    namenode.leading()?;
-    namenode.read_barrier().await?;
+    namenode.confirm_leading().await?;
     let (key, agreed) = (peer.id, namenode.consensus.clock().agreed());
     if let ProtectionRequest::Change(change) = &request {
         safe_mode::require_off(namenode)?;

@@ -22,8 +22,7 @@ pub async fn answer(
     if !GroupId::of_namenode(NodeId(namenode.process.config.node)).is_first() {
         return Err(WireError::new(ErrorKind::NotSupported, "only metadata group 0 has rate limits"));
     }
-    namenode.leading()?;
-    namenode.read_barrier().await?;
+    namenode.confirm_leading().await?;
     let (rates, mut limits, now) = (&namenode.term.rates, namenode.read(rate_limits)?, Instant::now());
     // A key must not use up the limit of a user as whom it cannot act.
     let mapping = namenode.read(|view| rows::key_info(view, peer.id))?.map(|key| key.scope.users).unwrap_or_default();

@@ -33,8 +33,7 @@ pub fn status(namenode: &Namenode) -> Result<Option<SafeMode>, WireError> {
 
 /// Tells the datanodes which backup is the newest, and learns it from them in safe mode.
 pub async fn newest_backup(namenode: &Namenode, reported: Option<KnownBackup>) -> Result<ServiceReply, WireError> {
-    namenode.leading()?;
-    namenode.read_barrier().await?;
+    namenode.confirm_leading().await?;
     let (backups, safe_mode) = (namenode.read(rows::backups)?, namenode.read(rows::safe_mode)?);
     let backup = if let Some(state) = &safe_mode {
         // A quorum recovery and a full restore leave no pin of their own.

@@ -31,8 +31,7 @@ pub async fn run<T: Send + 'static>(
     let work = async {
         let slot = slot.await?;
         // Another namenode may have been elected meanwhile.
-        namenode.leading()?;
-        namenode.read_barrier().await?;
+        namenode.confirm_leading().await?;
         let result = namenode.read_long(move |view| {
             // Held until the thread is done, even if the caller has gone.
             let _slot = slot;

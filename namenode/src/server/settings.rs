@@ -12,8 +12,7 @@ use tracing::info;
 use crate::namenode::Namenode;
 
 pub async fn list(namenode: &Namenode) -> Result<AdminReply, WireError> {
-    namenode.leading()?;
-    namenode.read_barrier().await?;
+    namenode.confirm_leading().await?;
     let values = namenode.read(|view| {
         // Until the upgrade is finalized, the client may know only the settings of the previous release.
         let is_known = |setting: &&Setting| namenode.is_finalized() || release::new_variant(setting).is_none();

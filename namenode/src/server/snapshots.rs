@@ -161,8 +161,7 @@ pub async fn remove(namenode: &Namenode, name: Name) -> Result<AdminReply, WireE
 }
 
 pub async fn list(namenode: &Namenode) -> Result<AdminReply, WireError> {
-    namenode.leading()?;
-    namenode.read_barrier().await?;
+    namenode.confirm_leading().await?;
     let (list, about) = namenode.read(|view| Ok((snapshot::of_whole_tree(view)?, rows::snapshots_row(view)?)))?;
     let list = list.into_iter().map(|(_, row)| SnapshotInfo { name: row.name, taken: row.taken }).collect();
     Ok(AdminReply::Snapshots(Snapshots { list, kept_bytes: about.map_or(0, |about| about.kept_bytes) }))

@@ -27,8 +27,7 @@ const EXTENTS_MAX: usize = 65_536;
 
 /// The layout of the stripe of a chunk that the peer may read.
 pub async fn locate(namenode: &Namenode, peer: PeerIdentity, capability: Capability) -> Result<MetaReply, WireError> {
-    namenode.leading()?;
-    namenode.read_barrier().await?;
+    namenode.confirm_leading().await?;
     let (chunk, now) = (capability.chunk, namenode.consensus.now());
     let key = secrets::key_of(namenode, peer.id, capability.key)?;
     let checked = capability.check_from(&peer, &[key], chunk, capability.access, now);
@@ -47,8 +46,7 @@ pub async fn answer(
     caller: &mut SendStream,
     request: StripeRequest,
 ) -> Result<StripeReply, WireError> {
-    namenode.leading()?;
-    namenode.read_barrier().await?;
+    namenode.confirm_leading().await?;
     let me = namenode.clone();
     match request {
         StripeRequest::Status => status(namenode).map(StripeReply::Status),

@@ -199,8 +199,7 @@ impl Participant {
     pub async fn finish(&self) -> Result<(), WireError> {
         let (namenode, group) = (&self.namenode, self.group);
         let inquiry = self.inquire().await?;
-        namenode.leading()?;
-        namenode.read_barrier().await?;
+        namenode.confirm_leading().await?;
         if inquiry.awaits_gates {
             let mut recall = Recall::new(namenode);
             while !recall.shared(junctions::delegations).await? {}

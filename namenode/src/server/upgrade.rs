@@ -98,8 +98,7 @@ pub async fn answer(
 }
 
 async fn finalize(namenode: &Arc<Namenode>) -> Result<(), WireError> {
-    namenode.leading()?;
-    namenode.read_barrier().await?;
+    namenode.confirm_leading().await?;
     if namenode.is_finalized() {
         return Ok(());
     }

@@ -142,8 +142,7 @@ async fn send(namenode: &Arc<Namenode>, listed: &GroupEntry, change: Option<Chan
     let prepared = namenode.groups.grants.lock().prepare(term, listed.group(), Instant::now());
     let Leader { entry, contact, mut ticket, digest: held } = find_leader(namenode, listed).await?;
     // The rows are read after the ticket, so they are at least as new as any copy that the group has accepted.
-    namenode.leading()?;
-    namenode.read_barrier().await?;
+    namenode.confirm_leading().await?;
     if entry != *listed {
         namenode.propose(GroupsCommand::Put(entry.clone()).into()).await?;
     }
