@@ -210,8 +210,7 @@ impl Source for Local {
     }
 
     fn certificates(&self) -> BoxFuture<'_, Result<Vec<Certificate>, WireError>> {
-        let me = self.namenode.clone();
-        Box::pin(self.namenode.read_long(move |view| inventory::certificates(&me, view)))
+        Box::pin(self.namenode.read_long_with(inventory::certificates))
     }
 
     fn quotas(&self) -> BoxFuture<'_, Result<Quotas, WireError>> {

@@ -69,8 +69,8 @@ impl Probe for Monitor {
         if let Some(status) = leading {
             cluster::sample(&status, sample);
             crate::server::stripes::status(namenode).iter().for_each(|status| cluster::stripes(status, sample));
-            let (local, into) = (namenode.clone(), sample.clone());
-            let inventory = namenode.read_long(move |view| inventory::sample(&local, view, &into));
+            let into = sample.clone();
+            let inventory = namenode.read_long_with(move |me, view| inventory::sample(me, view, &into));
             let _ = tokio::join!(inventory, groups(namenode, sample));
         }
         let _ = stored.await;

@@ -193,12 +193,28 @@ impl Namenode {
     }
 
     /// As `read`, on a blocking thread.
-    pub async fn read_long<T: Send + 'static>(
+    pub fn read_long<T: Send + 'static>(
         self: &Arc<Self>,
         read: impl FnOnce(&dyn View) -> Result<T, Fault> + Send + 'static,
+    ) -> impl Future<Output = Result<T, WireError>> {
+        self.blocking(move |me| me.read(read))
+    }
+
+    /// As `read_long`, for a reader that also needs the soft state.
+    pub fn read_long_with<T: Send + 'static>(
+        self: &Arc<Self>,
+        read: impl FnOnce(&Namenode, &dyn View) -> Result<T, Fault> + Send + 'static,
+    ) -> impl Future<Output = Result<T, WireError>> {
+        self.blocking(move |me| me.read(|view| read(me, view)))
+    }
+
+    /// Runs `work` on a blocking thread.
+    pub async fn blocking<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Namenode) -> Result<T, WireError> + Send + 'static,
     ) -> Result<T, WireError> {
         let me = self.clone();
-        tokio::task::spawn_blocking(move || me.read(read))
+        tokio::task::spawn_blocking(move || work(&me))
             .await
             .unwrap_or_else(|error| Err(WireError::new(ErrorKind::Internal, error.to_string())))
     }

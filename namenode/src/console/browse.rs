@@ -16,8 +16,7 @@ use crate::server::admin::mark_damaged;
 const ENTRIES_PER_PAGE: u32 = 500;
 
 pub async fn browse(namenode: &Arc<Namenode>, path: Vec<Name>, after: u64) -> Result<Found, WireError> {
-    let me = namenode.clone();
-    namenode.read_long(move |view| find(&me, view, path, after)).await?
+    namenode.read_long_with(move |me, view| find(me, view, path, after)).await?
 }
 
 type Paths = Vec<(JunctionId, Vec<u8>)>;

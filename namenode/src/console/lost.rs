@@ -12,17 +12,15 @@ use crate::namenode::Namenode;
 
 pub async fn files(namenode: &Arc<Namenode>) -> Result<LostFiles, WireError> {
     namenode.leading()?;
-    let me = namenode.clone();
     // The survey's lock is taken before the view, as in `survey::step`.
-    let search = tokio::task::spawn_blocking(move || {
+    let search = namenode.blocking(|me| {
         let (chunks, complete) = me.survey.lock().missing(lost::CHUNKS_MAX);
         let candidates = Candidates { chunks, complete };
         let live = |node| me.liveness(node) == Liveness::Live;
         let known = Known { live: &live, bad: &|chunk, node| me.term.repair_state.is_bad(chunk, node) };
         me.read(|view| lost::find(view, known, candidates))
     });
-    let Report { files, snapshot_chunks, complete } =
-        search.await.map_err(|error| WireError::new(dfs_proto::ErrorKind::Internal, error.to_string()))??;
+    let Report { files, snapshot_chunks, complete } = search.await?;
     let files = files.into_iter().map(|(inode, File { path, bytes, down })| LostFile { inode, path, bytes, down });
     Ok(LostFiles { files: files.collect(), snapshot_chunks, complete })
 }

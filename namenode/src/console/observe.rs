@@ -18,9 +18,8 @@ pub async fn observe(namenode: &Arc<Namenode>) -> Result<Observation, WireError>
     let raft_status = namenode.consensus.raft_status();
     let leads = leader == Some(namenode.process.config.node) && namenode.leading().is_ok();
     let mut activity = activity::report(namenode, leads, false).await?;
-    let me = namenode.clone();
     let (config, mut datanodes) =
-        namenode.read_long(move |view| Ok((rows::config(view)?, datanodes(&me, view, leads)?))).await?;
+        namenode.read_long_with(move |me, view| Ok((rows::config(view)?, datanodes(me, view, leads)?))).await?;
     let mut reports: BTreeMap<_, _> = activity.datanodes.drain(..).map(|node| (node.node, node.report)).collect();
     for node in &mut datanodes {
         node.report = reports.remove(&node.node);

@@ -202,9 +202,8 @@ pub fn datanode_reported(namenode: &Namenode, node: NodeId, report: DatanodeRepo
 pub async fn report(namenode: &Arc<Namenode>, clients: bool, directories: bool) -> Result<Activity, WireError> {
     let leading = namenode.leading().is_ok()
         && matches!(tokio::time::timeout(CONFIRM, namenode.read_barrier()).await, Ok(Ok(())));
-    let me = namenode.clone();
     namenode
-        .read_long(move |view| {
+        .read_long_with(move |me, view| {
             let (accounts, admin_states, now) = (&me.accounts, rows::admin_states(view)?, Instant::now());
             let (total, all_clients) = accounts.clients(now);
             Ok(Activity {

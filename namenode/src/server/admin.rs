@@ -44,9 +44,8 @@ pub async fn answer(
         AdminRequest::Fsck { root } => super::check::run(namenode, caller, root).await.map(AdminReply::Fsck),
         AdminRequest::FileInfoPage { inode, from } => {
             namenode.confirm_leading().await?;
-            let me = namenode.clone();
-            let page =
-                namenode.read_long(move |view| query::file_info_page(view, inode, from, &|node| me.liveness(node)));
+            let page = namenode
+                .read_long_with(move |me, view| query::file_info_page(view, inode, from, &|node| me.liveness(node)));
             let (info, next) = page.await??;
             Ok(AdminReply::FileInfoPage { info: mark_damaged(namenode, info), next })
         }

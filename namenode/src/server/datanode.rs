@@ -274,13 +274,12 @@ async fn register(namenode: &Arc<Namenode>, node: NodeId, heartbeat: &Heartbeat)
 /// synced data.
 async fn look_at_open(namenode: &Arc<Namenode>, node: NodeId, open: Vec<ReplicaReport>) -> Result<(), WireError> {
     namenode.read_barrier().await?;
-    let judge = namenode.clone();
     let (left, doubtful) = namenode
-        .read_long(move |view| {
-            let (next_chunk, verdict_on) = (rows::totals(view)?.next_chunk, judging(&judge));
+        .read_long_with(move |judge, view| {
+            let (next_chunk, verdict_on) = (rows::totals(view)?.next_chunk, judging(judge));
             let (mut agreement, now) = (judge.agreement(view), Instant::now());
             let (mut left, mut doubtful) = (Vec::new(), Vec::new());
-            for replica in open.iter().filter(|replica| !is_changing(&judge, node, replica.chunk)) {
+            for replica in open.iter().filter(|replica| !is_changing(judge, node, replica.chunk)) {
                 let (chunk, shard) = (replica.chunk, digest_shard(replica.chunk));
                 let row = rows::chunk(view, chunk)?;
                 let good =
@@ -451,13 +450,13 @@ async fn report_came(
     if namenode.in_safe_mode() {
         return super::safe_mode::reconcile(namenode, node, shard, report).await;
     }
-    let (judge, permit) = (namenode.clone(), namenode.reconciling.acquire().await);
+    let permit = namenode.reconciling.acquire().await;
     let (verdicts, missing) = namenode
-        .read_long(move |view| {
-            let (next_chunk, verdict_on) = (rows::totals(view)?.next_chunk, judging(&judge));
+        .read_long_with(move |judge, view| {
+            let (next_chunk, verdict_on) = (rows::totals(view)?.next_chunk, judging(judge));
             let mut verdicts = Vec::new();
             for replica in &reconcile::suspects(view, node, usize::from(shard), &report)? {
-                if is_changing(&judge, node, replica.chunk) {
+                if is_changing(judge, node, replica.chunk) {
                     continue;
                 }
                 let row = rows::chunk(view, replica.chunk)?;
@@ -470,7 +469,7 @@ async fn report_came(
                     && row
                         .as_ref()
                         .is_some_and(|row| row.epoch == replica.epoch && row.replicas.iter().any(|it| good(*it)));
-                if is_further && !adoption::verify_first(&judge, node, replica) {
+                if is_further && !adoption::verify_first(judge, node, replica) {
                     continue;
                 }
                 verdicts.push((*replica, verdict, row.map(|row| (replica.chunk, row.epoch, row.len))));

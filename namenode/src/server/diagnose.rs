@@ -68,8 +68,8 @@ pub async fn answer(
         }
         DiagnoseRequest::Encryption => {
             let dir = namenode.process.config.data_dir.clone();
-            let found = tokio::task::spawn_blocking(move || vec![(dir.display().to_string(), protection(&dir))]).await;
-            found.map(DiagnoseReply::Encryption).map_err(|error| WireError::new(ErrorKind::Internal, error.to_string()))
+            let found = namenode.blocking(move |_| Ok(vec![(dir.display().to_string(), protection(&dir))]));
+            found.await.map(DiagnoseReply::Encryption)
         }
         DiagnoseRequest::Probe { disks } => {
             let directories = Vec::from_iter(disks.then(|| namenode.process.config.data_dir.clone()));

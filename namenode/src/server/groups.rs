@@ -118,11 +118,11 @@ pub async fn answer(namenode: &Arc<Namenode>, peer: NodeId, request: GroupsReque
         GroupsRequest::InquireAccess => access::report(namenode).await,
         GroupsRequest::OfKey => access::of_key(namenode, peer).await.map(GroupsReply::List),
         GroupsRequest::Weigh(node) => {
-            let (me, slot) = (namenode.clone(), super::scans::slot(&namenode.process.scanning).await?);
-            let plan = namenode.read_long(move |view| {
+            let slot = super::scans::slot(&namenode.process.scanning).await?;
+            let plan = namenode.read_long_with(move |me, view| {
                 let _slot = slot;
                 // This change is refused only for a datanode that the group does not have.
-                super::admin_states::plan(&me, view, node, AdminStateChange::Recommission)
+                super::admin_states::plan(me, view, node, AdminStateChange::Recommission)
             });
             Ok(GroupsReply::Weighed(plan.await?.ok()))
         }

@@ -66,13 +66,12 @@ async fn unreadable(
     peer: PeerIdentity,
     files: Vec<InodeId>,
 ) -> Result<Vec<InodeId>, WireError> {
-    let me = namenode.clone();
-    let find = move |view: &dyn View| {
+    let find = move |me: &Namenode, view: &dyn View| {
         let live = |node| me.liveness(node) == Liveness::Live;
         let known = Known { live: &live, bad: &|chunk, node| me.term.repair_state.is_bad(chunk, node) };
         damage::unreadable(view, peer.id, &files, known)
     };
-    namenode.read_long(find).await?
+    namenode.read_long_with(find).await?
 }
 
 async fn apply(

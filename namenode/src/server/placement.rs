@@ -158,13 +158,12 @@ pub async fn answer(namenode: &Arc<Namenode>, request: PlacementRequest) -> Resu
         ));
     }
     namenode.read_barrier().await?;
-    let me = namenode.clone();
-    let read = move |view: &dyn View| match request {
-        PlacementRequest::Classes => classes(&me, view).map(PlacementReply::Classes),
+    let read = move |me: &Namenode, view: &dyn View| match request {
+        PlacementRequest::Classes => classes(me, view).map(PlacementReply::Classes),
         PlacementRequest::Labels { from } => labels(view, from),
-        PlacementRequest::Chunks(chunks) => explain(&me, view, &chunks).map(PlacementReply::Chunks),
+        PlacementRequest::Chunks(chunks) => explain(me, view, &chunks).map(PlacementReply::Chunks),
     };
-    namenode.read_long(read).await
+    namenode.read_long_with(read).await
 }
 
 fn classes(namenode: &Namenode, view: &dyn View) -> Result<Vec<ClassStatus>, Fault> {

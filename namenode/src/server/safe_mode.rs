@@ -130,8 +130,7 @@ pub async fn reconcile(
     shard: u16,
     report: Vec<ReplicaReport>,
 ) -> Result<(), WireError> {
-    let leader = namenode.clone();
-    let differences = namenode.read_long(move |view| {
+    let differences = namenode.read_long_with(move |leader, view| {
         let reported: Vec<ChunkId> = report.iter().map(|replica| replica.chunk).collect();
         let missing = reconcile::missing(view, node, usize::from(shard), &reported)?;
         let mut found: Vec<_> = missing.into_iter().map(|(chunk, row)| (chunk, row, None)).collect();

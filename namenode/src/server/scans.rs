@@ -27,15 +27,15 @@ pub async fn run<T: Send + 'static>(
     let progress = Arc::new(Progress::default());
     #[cfg(test)]
     tests::register(&progress);
-    let (me, shared) = (namenode.clone(), progress.clone());
+    let shared = progress.clone();
     let work = async {
         let slot = slot.await?;
         // Another namenode may have been elected meanwhile.
         namenode.confirm_leading().await?;
-        let result = namenode.read_long(move |view| {
+        let result = namenode.read_long_with(move |me, view| {
             // Held until the thread is done, even if the caller has gone.
             let _slot = slot;
-            shared.track(view, |view| read(&me, view))
+            shared.track(view, |view| read(me, view))
         });
         result.await
     };

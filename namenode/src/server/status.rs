@@ -30,14 +30,13 @@ pub async fn page(namenode: &Arc<Namenode>, from: StatusCursor) -> Result<(Statu
 
 /// The status with at most `limit` datanodes, from `from` on.
 async fn collect(namenode: &Arc<Namenode>, from: StatusCursor, limit: usize) -> Result<Status, WireError> {
-    let me = namenode.clone();
     let leader = namenode.known_leader().await;
     let raft_status = namenode.consensus.raft_status();
     let leading = leader == Some(namenode.process.config.node) && namenode.leading().is_ok();
     let silent = namenode.sessions.silent(Instant::now());
     let (config, trash, snapshots, counts, (datanodes, removed), unattended) = namenode
-        .read_long(move |view| {
-            let datanodes = if leading { datanodes(&me, view, from, limit)? } else { Default::default() };
+        .read_long_with(move |me, view| {
+            let datanodes = if leading { datanodes(me, view, from, limit)? } else { Default::default() };
             let counts = if leading { rows::totals(view)?.counts } else { Counts::default() };
             let unattended = if leading { open_chunks(view, &silent)? } else { 0 };
             let trash = rows::trash(view)?.map(|row| row.wanted);

@@ -47,7 +47,6 @@ pub async fn answer(
     request: StripeRequest,
 ) -> Result<StripeReply, WireError> {
     namenode.confirm_leading().await?;
-    let me = namenode.clone();
     match request {
         StripeRequest::Status => status(namenode).map(StripeReply::Status),
         StripeRequest::AcceptLoss { remove } => {
@@ -55,7 +54,10 @@ pub async fn answer(
         }
         StripeRequest::OfChunks { inode, chunks } if chunks.len() <= STRIPE_CHUNKS_MAX => {
             let only_of = is_restricted(peer.id).then_some(inode);
-            namenode.read_long(move |view| describe(&me, view, &chunks, only_of)).await.map(StripeReply::Stripes)
+            namenode
+                .read_long_with(move |me, view| describe(me, view, &chunks, only_of))
+                .await
+                .map(StripeReply::Stripes)
         }
         StripeRequest::StoredBytes { inodes } if inodes.len() <= STORED_FILES_MAX => {
             namenode.read_long(move |view| shares(view, &inodes)).await.map(StripeReply::StoredBytes)

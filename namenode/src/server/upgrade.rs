@@ -169,9 +169,8 @@ async fn processes(namenode: &Arc<Namenode>, with_clients: bool) -> Result<Vec<P
         Process { kind: ProcessKind::Namenode, id, name: member.name, program: namenode.consensus.program_of(id).await }
     });
     let mut all = join_all(asked).await;
-    let me = namenode.clone();
-    let others = namenode.read_long(move |view| {
-        Ok([datanodes(&me, view)?, if with_clients { clients(&me, view)? } else { Vec::new() }])
+    let others = namenode.read_long_with(move |me, view| {
+        Ok([datanodes(me, view)?, if with_clients { clients(me, view)? } else { Vec::new() }])
     });
     all.extend(others.await?.into_iter().flatten());
     Ok(all)

@@ -37,12 +37,12 @@ impl Worker for AdminStates {
 
 async fn step(namenode: &Arc<Namenode>) -> Result<(), WireError> {
     let now = namenode.consensus.now();
-    let (me, roster) = (namenode.clone(), namenode.roster()?);
+    let roster = namenode.roster()?;
     let (due, writers) = namenode
-        .read_long(move |view| {
+        .read_long_with(move |me, view| {
             let mut writers = admin_state::open_on(view, &admin_state::leaving(&roster.admin_states), WRITERS_MAX)?;
             // If too few fast datanodes remain for a chunk's replicas, a slow replica is better than a missing one.
-            let (slow, quick) = by_sync_latency(&me, &roster.ids, &roster.admin_states);
+            let (slow, quick) = by_sync_latency(me, &roster.ids, &roster.admin_states);
             let slow = admin_state::open_on(view, &slow, WRITERS_MAX)?;
             writers.extend(slow.into_iter().filter(|(_, _, row)| usize::from(row.target) <= quick));
             Ok((admin_state::due(view, now)?, writers))

@@ -59,8 +59,8 @@ impl Worker for Classes {
 }
 
 async fn step(namenode: &Arc<Namenode>, lanes: Lanes) -> Result<(Lanes, Duration), WireError> {
-    let (me, begun) = (namenode.clone(), Instant::now());
-    let (lanes, commands) = namenode.read_long(move |view| look(&me, view, lanes)).await?;
+    let begun = Instant::now();
+    let (lanes, commands) = namenode.read_long_with(move |me, view| look(me, view, lanes)).await?;
     let is_busy = !commands.is_empty() || lanes.values().any(|lane| !lane.window.is_empty());
     let pause = (begun.elapsed() * PAUSE_FACTOR).max(if is_busy { BUSY_PAUSE } else { IDLE_PAUSE });
     for command in commands {

@@ -90,9 +90,8 @@ async fn step(namenode: &Arc<Namenode>, term: &mut Term) -> Result<bool, WireErr
     if Instant::now() < term.next_look {
         return Ok(true);
     }
-    let (me, search) = (namenode.clone(), term.search.clone());
-    let looked = tokio::task::spawn_blocking(move || look(&me, &mut search.lock())).await;
-    let (starts, took, has_more) = looked.map_err(|error| WireError::new(ErrorKind::Internal, error.to_string()))??;
+    let search = term.search.clone();
+    let (starts, took, has_more) = namenode.blocking(move |me| look(me, &mut search.lock())).await?;
     term.next_look = Instant::now() + took * REST_FACTOR;
     for start in starts {
         begin(namenode, start).await?;

@@ -37,8 +37,7 @@ impl Worker for LostChunks {
 }
 
 async fn step(namenode: &Arc<Namenode>) -> Result<(), WireError> {
-    let me = namenode.clone();
-    let plan = namenode.read_long(move |view| plan(&me, view, CHUNKS_MAX, true)).await?;
+    let plan = namenode.read_long_with(|me, view| plan(me, view, CHUNKS_MAX, true)).await?;
     namenode.term.repair_state.job_is_stuck("losses", [(NOT_ACCEPTED, plan.with_data.len() as u64)]);
     for (chunk, command) in plan.without_data {
         // Repair may be assembling a copy from the damaged replicas.

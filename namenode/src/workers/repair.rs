@@ -16,7 +16,7 @@ use dfs_proto::class::Class;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::msg::node::Order;
-use dfs_proto::{Access, Capability, CapabilityKey, ErrorKind, NodeId, Timestamp, WireError};
+use dfs_proto::{Access, Capability, CapabilityKey, NodeId, Timestamp, WireError};
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -76,11 +76,11 @@ struct Progress {
 }
 
 async fn pass(namenode: &Arc<Namenode>, progress: &mut Progress) -> Result<(), WireError> {
-    let (me, mut next, started) = (namenode.clone(), *progress, Instant::now());
+    let (mut next, started) = (*progress, Instant::now());
     (progress.is_behind, progress.is_busy) = (false, false);
-    let stepped = tokio::task::spawn_blocking(move || {
+    let stepped = namenode.blocking(move |me| {
         me.term.repair_state.sweep(&|node| me.nodes.liveness(node, started) == Liveness::Dead, started);
-        survey::step(&me, |survey, examiner, scene| {
+        survey::step(me, |survey, examiner, scene| {
             (next.is_behind, next.is_busy) = (survey.is_behind(), false);
             if survey.is_current() {
                 next.counted = Some(started);
@@ -90,12 +90,11 @@ async fn pass(namenode: &Arc<Namenode>, progress: &mut Progress) -> Result<(), W
                 return Ok((next, None));
             }
             let began = Instant::now();
-            let plan = plan_and_order(&me, survey, examiner, scene, &mut next)?;
+            let plan = plan_and_order(me, survey, examiner, scene, &mut next)?;
             Ok((next, Some((plan, began))))
         })
     });
-    let stepped = stepped.await.map_err(|error| WireError::new(ErrorKind::Internal, error.to_string()))?;
-    let Some((next, planned)) = stepped? else { return Ok(()) };
+    let Some((next, planned)) = stepped.await? else { return Ok(()) };
     *progress = next;
     let Some((plan, began)) = planned else { return Ok(()) };
     let proposed = propose(namenode, plan).await;

@@ -30,8 +30,7 @@ impl Worker for ReturnedReplicas {
     async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
         let troubles = namenode.term.repair_state.troubles();
         if !troubles.is_empty() {
-            let me = namenode.clone();
-            let found = namenode.read_long(move |view| returned(&me, view, troubles)).await?;
+            let found = namenode.read_long_with(move |me, view| returned(me, view, troubles)).await?;
             ask_to_verify(namenode, found);
         }
         Ok(Step::Idle)

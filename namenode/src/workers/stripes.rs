@@ -104,10 +104,10 @@ async fn step(namenode: &Arc<Namenode>, memory: &mut Memory) -> Result<(), WireE
         namenode.term.repair_state.job_is_stuck(JOB, []);
         return Ok(());
     }
-    let (me, mut taken) = (namenode.clone(), std::mem::take(memory));
+    let mut taken = std::mem::take(memory);
     let (commands, to_replicate);
     ((commands, to_replicate), *memory) =
-        namenode.read_long(move |view| Ok((pass(&me, view, &mut taken)?, taken))).await?;
+        namenode.read_long_with(move |me, view| Ok((pass(me, view, &mut taken)?, taken))).await?;
     for chunks in to_replicate.chunks(stripes::SET_CODING_MAX) {
         namenode.propose(Command::SetCoding { chunks: chunks.to_vec(), scheme: None }).await?;
     }
