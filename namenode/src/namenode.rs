@@ -9,12 +9,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use dfs_meta::inspect::health::Known;
 use dfs_meta::machine::transactions::is_client_change;
 use dfs_meta::state::rows::{self, NodeDigestRow};
 use dfs_meta::{Command, Fault, Outcome, Reply, View};
-use dfs_planner::repair::Survey;
+use dfs_planner::repair::{NodeView, Survey};
 use dfs_proto::msg::admin::Liveness;
-use dfs_proto::{ClusterId, ErrorKind, NodeId, WireError, release};
+use dfs_proto::{ChunkId, ClusterId, ErrorKind, NodeId, WireError, release};
 use dfs_rpc::Moment;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
@@ -312,6 +313,28 @@ impl Namenode {
     /// The liveness of a datanode.
     pub fn liveness(&self, node: NodeId) -> Liveness {
         self.nodes.liveness(node, Instant::now())
+    }
+
+    pub fn is_live(&self, node: NodeId) -> bool {
+        self.liveness(node) == Liveness::Live
+    }
+
+    /// Whether the datanode is live, and its replica is not known to be damaged or missing.
+    pub fn is_good(&self, chunk: ChunkId, node: NodeId) -> bool {
+        self.is_live(node) && !self.term.repair_state.is_bad(chunk, node)
+    }
+
+    /// Calls `judge` with what this namenode knows about the health of datanodes and replicas.
+    pub fn with_health<T>(&self, judge: impl FnOnce(Known<'_>) -> T) -> T {
+        judge(Known {
+            live: &|node| self.is_live(node),
+            bad: &|chunk, node| self.term.repair_state.is_bad(chunk, node),
+        })
+    }
+
+    /// All datanodes as the repair planner sees them.
+    pub fn node_views(&self, view: &dyn View) -> Result<Vec<NodeView>, Fault> {
+        Ok(self.nodes.for_repair(&self.datanodes(view)?, &rows::admin_states(view)?, Instant::now()))
     }
 
     /// Every registered datanode.

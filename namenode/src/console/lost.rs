@@ -3,10 +3,8 @@
 use std::sync::Arc;
 
 use dfs_console::{LostFile, LostFiles};
-use dfs_meta::inspect::health::Known;
 use dfs_meta::inspect::lost::{self, Candidates, File, Report};
 use dfs_proto::WireError;
-use dfs_proto::msg::admin::Liveness;
 
 use crate::namenode::Namenode;
 
@@ -16,9 +14,7 @@ pub async fn files(namenode: &Arc<Namenode>) -> Result<LostFiles, WireError> {
     let search = namenode.blocking(|me| {
         let (chunks, complete) = me.survey.lock().missing(lost::CHUNKS_MAX);
         let candidates = Candidates { chunks, complete };
-        let live = |node| me.liveness(node) == Liveness::Live;
-        let known = Known { live: &live, bad: &|chunk, node| me.term.repair_state.is_bad(chunk, node) };
-        me.read(|view| lost::find(view, known, candidates))
+        me.read(|view| me.with_health(|known| lost::find(view, known, candidates)))
     });
     let Report { files, snapshot_chunks, complete } = search.await?;
     let files = files.into_iter().map(|(inode, File { path, bytes, down })| LostFile { inode, path, bytes, down });

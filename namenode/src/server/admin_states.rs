@@ -8,7 +8,7 @@ use dfs_meta::state::rows;
 use dfs_meta::state::rows::session_journals::session_journals;
 use dfs_meta::{Command, Fault, View};
 use dfs_planner::admin_state_change;
-use dfs_proto::msg::admin::{AdminReply, AdminState, AdminStateChange, AdminStatePlan, Balance, Liveness};
+use dfs_proto::msg::admin::{AdminReply, AdminState, AdminStateChange, AdminStatePlan, Balance};
 use dfs_proto::msg::node::Order;
 use dfs_proto::msg::stripes::AcceptedLoss;
 use dfs_proto::{ErrorKind, NodeId, WireError};
@@ -82,7 +82,7 @@ pub fn plan(
     node: NodeId,
     change: AdminStateChange,
 ) -> Result<Result<AdminStatePlan, WireError>, Fault> {
-    let nodes = me.nodes.for_repair(&me.datanodes(view)?, &rows::admin_states(view)?, Instant::now());
+    let nodes = me.node_views(view)?;
     let mut journals: BTreeSet<_> = rows::journals(view)?.into_iter().map(|(_, journal)| journal.chunk).collect();
     journals.extend(session_journals(view)?.into_iter().map(|(_, journal)| journal.chunk));
     let failed = me.nodes.with_failed_volume();
@@ -155,16 +155,15 @@ pub async fn accept_loss(
 pub async fn scrub(namenode: &Arc<Namenode>, nodes: Vec<NodeId>) -> Result<AdminReply, WireError> {
     namenode.leading()?;
     let known = namenode.read(|view| namenode.datanodes(view))?;
-    let live = |node: &NodeId| namenode.liveness(*node) == Liveness::Live;
     let wanted: Vec<NodeId> = match nodes.is_empty() {
-        true => known.iter().copied().filter(live).collect(),
+        true => known.iter().copied().filter(|node| namenode.is_live(*node)).collect(),
         false => nodes,
     };
     for node in &wanted {
         if !known.contains(node) {
             return Err(WireError::new(ErrorKind::NotFound, format!("there is no datanode {node}")));
         }
-        if !live(node) {
+        if !namenode.is_live(*node) {
             return Err(WireError::new(ErrorKind::Unavailable, format!("datanode {node} is not responding")));
         }
     }

@@ -4,9 +4,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use dfs_meta::inspect::fsck::{self, STEPS, check_step, merge};
-use dfs_meta::inspect::health::Known;
 use dfs_meta::{Fault, View};
-use dfs_proto::msg::admin::{FsckReport, Liveness, Problem, ProblemKind};
+use dfs_proto::msg::admin::{FsckReport, Problem, ProblemKind};
 use dfs_proto::msg::calls::ServiceReply;
 use dfs_proto::{ErrorKind, InodeId, WireError};
 use dfs_rpc::SendStream;
@@ -27,7 +26,7 @@ pub async fn run(namenode: &Arc<Namenode>, caller: &mut SendStream, root: InodeI
     }
     scans::run(namenode, caller, slot(namenode, root), move |namenode, view| {
         let mut report = if root == InodeId::ROOT { check_hash(view)? } else { FsckReport::default() };
-        merge(&mut report, with_replicas(namenode, |known| fsck::check(view, root, known))?);
+        merge(&mut report, namenode.with_health(|known| fsck::check(view, root, known))?);
         Ok(report)
     })
     .await
@@ -45,7 +44,7 @@ pub async fn run_steps(
         while next < ALL_STEPS && (next == from || begun.elapsed().as_millis() < u128::from(budget_ms)) {
             let found = match next {
                 0 => check_hash(view)?,
-                _ => with_replicas(namenode, |known| check_step(view, next as usize - 1, known))?,
+                _ => namenode.with_health(|known| check_step(view, next as usize - 1, known))?,
             };
             merge(&mut report, found);
             next += 1;
@@ -60,11 +59,6 @@ async fn slot(namenode: &Namenode, root: InodeId) -> Result<OwnedSemaphorePermit
     let slot = slots.clone().try_acquire_owned();
     let slot = slot.map_err(|_| WireError::new(ErrorKind::Unavailable, "another fsck is already running"))?;
     datanodes_are_known(namenode).await.map(|()| slot)
-}
-
-fn with_replicas<T>(namenode: &Namenode, check: impl FnOnce(Known<'_>) -> T) -> T {
-    let live = |node| namenode.liveness(node) == Liveness::Live;
-    check(Known { live: &live, bad: &|chunk, node| namenode.term.repair_state.is_bad(chunk, node) })
 }
 
 fn check_hash(view: &dyn View) -> Result<FsckReport, Fault> {

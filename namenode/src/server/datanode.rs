@@ -11,7 +11,7 @@ use dfs_meta::{Command, Fault, View};
 use dfs_planner::reconcile::{self, Verdict};
 use dfs_proto::chunk::{digest_shard, replica_digest};
 use dfs_proto::limits::{DIGEST_SHARDS, NODE_NAME_MAX, ORDERS_MAX, SHARD_PAGE_MAX};
-use dfs_proto::msg::admin::{AdminState, Liveness};
+use dfs_proto::msg::admin::AdminState;
 use dfs_proto::msg::node::{Heartbeat, HeartbeatReply, NodeReply, NodeRequest, Order, Outcome, ReplicaReport};
 use dfs_proto::msg::session_journal::FIRST_RECORD;
 use dfs_proto::{ChunkId, Epoch, ErrorKind, FoundRecord, NodeId, WireError};
@@ -232,7 +232,7 @@ fn may_delete(
     }
     let mut differing = Vec::new();
     for other in row.replicas {
-        if namenode.liveness(other) != Liveness::Live || namenode.term.repair_state.is_bad(chunk, other) {
+        if !namenode.is_good(chunk, other) {
             continue;
         }
         if namenode.term.repair_state.last_read(chunk, other) > gained || agreement.holds(other, shard)? {
@@ -282,8 +282,7 @@ async fn look_at_open(namenode: &Arc<Namenode>, node: NodeId, open: Vec<ReplicaR
             for replica in open.iter().filter(|replica| !is_changing(judge, node, replica.chunk)) {
                 let (chunk, shard) = (replica.chunk, digest_shard(replica.chunk));
                 let row = rows::chunk(view, chunk)?;
-                let good =
-                    |other| judge.liveness(other) == Liveness::Live && !judge.term.repair_state.is_bad(chunk, other);
+                let good = |other| judge.is_good(chunk, other);
                 let uncounted = row.as_ref().filter(|row| !row.replicas.contains(&node));
                 if uncounted.is_some_and(|row| !row.is_sealed()) {
                     judge.term.journals.found_on(chunk, node);
@@ -460,9 +459,7 @@ async fn report_came(
                     continue;
                 }
                 let row = rows::chunk(view, replica.chunk)?;
-                let good = |other| {
-                    judge.liveness(other) == Liveness::Live && !judge.term.repair_state.is_bad(replica.chunk, other)
-                };
+                let good = |other| judge.is_good(replica.chunk, other);
                 let verdict = verdict_on(row.as_ref(), next_chunk, node, replica, &good);
                 // The only replica counts at once, so that its intact frames can be read.
                 let is_further = verdict == Verdict::Adopt

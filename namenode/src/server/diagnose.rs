@@ -16,7 +16,6 @@ use dfs_proto::msg::diagnose::{CHUNKS_MAX, DiagnoseReply, DiagnoseRequest, FAILE
 use dfs_proto::{ChunkId, ErrorKind, NodeId, WireError};
 use dfs_rpc::encryption::protection;
 use dfs_rpc::{SendStream, probe};
-use tokio::time::Instant;
 
 use super::admin::datanodes_are_known;
 use super::scans;
@@ -35,7 +34,7 @@ pub async fn answer(
             let failed = registered(namenode, failed)?;
             scan(namenode, caller, move |namenode, view| {
                 let candidates = exposable(namenode, view, &failed)?;
-                let nodes = nodes(namenode, view)?;
+                let nodes = namenode.node_views(view)?;
                 let live: BTreeSet<NodeId> = nodes.iter().filter(|node| is_live(node)).map(|node| node.node).collect();
                 let places = nodes.into_iter().map(|node| (node.node, node.place)).collect();
                 let known = Known {
@@ -106,10 +105,6 @@ async fn scan<T: Send + 'static>(
     scans::run(namenode, caller, slot, read).await
 }
 
-fn nodes(namenode: &Namenode, view: &dyn View) -> Result<Vec<NodeView>, Fault> {
-    Ok(namenode.nodes.for_repair(&namenode.datanodes(view)?, &rows::admin_states(view)?, Instant::now()))
-}
-
 /// The chunks that may be exposed, or lost with `failed`; `None` if the caller has to look at all chunks.
 fn exposable(
     namenode: &Namenode,
@@ -125,7 +120,7 @@ fn is_live(node: &NodeView) -> bool {
 }
 
 fn forecast(namenode: &Namenode, view: &dyn View, failed: &BTreeSet<NodeId>) -> Result<Forecast, Fault> {
-    let (mut nodes, admin_states) = (nodes(namenode, view)?, rows::admin_states(view)?);
+    let (mut nodes, admin_states) = (namenode.node_views(view)?, rows::admin_states(view)?);
     for node in nodes.iter_mut().filter(|node| failed.contains(&node.node)) {
         (node.liveness, node.excused) = (Liveness::Dead, false);
     }

@@ -2,13 +2,11 @@
 
 use std::sync::Arc;
 
-use dfs_meta::inspect::health::Known;
+use dfs_meta::Command;
 use dfs_meta::inspect::history::{self, damage};
 use dfs_meta::inspect::query;
 use dfs_meta::machine::history::Flush;
 use dfs_meta::machine::history::mounts::{self, Buffering};
-use dfs_meta::{Command, View};
-use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::hadoop::CallAttempt;
 use dfs_proto::msg::history::{HistoryReply, HistoryRequest, SnapshotChange};
 use dfs_proto::msg::meta::MetaReply;
@@ -66,12 +64,9 @@ async fn unreadable(
     peer: PeerIdentity,
     files: Vec<InodeId>,
 ) -> Result<Vec<InodeId>, WireError> {
-    let find = move |me: &Namenode, view: &dyn View| {
-        let live = |node| me.liveness(node) == Liveness::Live;
-        let known = Known { live: &live, bad: &|chunk, node| me.term.repair_state.is_bad(chunk, node) };
-        damage::unreadable(view, peer.id, &files, known)
-    };
-    namenode.read_long_with(find).await?
+    namenode
+        .read_long_with(move |me, view| me.with_health(|known| damage::unreadable(view, peer.id, &files, known)))
+        .await?
 }
 
 async fn apply(

@@ -5,7 +5,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::inspect::health::Known;
 use dfs_meta::machine::classes::ClassCommand;
 use dfs_meta::state::rows::{self, LabelsRow, PendingRow, RuleHistoryRow};
 use dfs_meta::{Command, Fault, View};
@@ -183,7 +182,7 @@ fn classes(namenode: &Namenode, view: &dyn View) -> Result<Vec<ClassStatus>, Fau
     let admin_states = rows::admin_states(view)?;
     let mut volumes: BTreeMap<Class, Vec<_>> = BTreeMap::new();
     for (node, class, volume) in class_space(view, &namenode.nodes)? {
-        if namenode.liveness(node) == Liveness::Live && !admin_states.contains_key(&node) {
+        if namenode.is_live(node) && !admin_states.contains_key(&node) {
             volumes.entry(class).or_default().push((node, volume));
         }
     }
@@ -208,7 +207,7 @@ fn labels(view: &dyn View, from: NodeId) -> Result<PlacementReply, Fault> {
 }
 
 fn explain(namenode: &Namenode, view: &dyn View, chunks: &[ChunkId]) -> Result<Vec<ChunkPlacement>, Fault> {
-    let (nodes, policy, history) = (node_views(namenode, view)?, Policy::default(), RuleHistoryRow::load(view)?);
+    let (nodes, policy, history) = (namenode.node_views(view)?, Policy::default(), RuleHistoryRow::load(view)?);
     let judge = ClassJudge::new(&nodes, &policy);
     let racks: BTreeMap<NodeId, &str> = nodes.iter().map(|node| (node.node, &*node.place.rack)).collect();
     let serving = nodes.iter().filter(|node| node.liveness == Liveness::Live && node.writable);
@@ -239,11 +238,6 @@ fn explain(namenode: &Namenode, view: &dyn View, chunks: &[ChunkId]) -> Result<V
     Ok(found)
 }
 
-/// All datanodes as the planner sees them.
-pub fn node_views(namenode: &Namenode, view: &dyn View) -> Result<Vec<NodeView>, Fault> {
-    Ok(namenode.nodes.for_repair(&namenode.datanodes(view)?, &rows::admin_states(view)?, Instant::now()))
-}
-
 /// The sealed ones of these chunks, with their copies in flight and their places.
 pub fn load_chunks(
     namenode: &Namenode,
@@ -256,11 +250,10 @@ pub fn load_chunks(
         chunks.extend(ChunkView::load(view, id)?);
     }
     let repair_state = &namenode.term.repair_state;
-    let live = |node| namenode.liveness(node) == Liveness::Live;
-    let known = Known { live: &live, bad: &|chunk, node| repair_state.is_bad(chunk, node) };
+    let arriving = |member| repair_state.arriving(member);
     for chunk in &mut chunks {
         repair_state.annotate(chunk);
-        chunk.stripe = Siblings::load(view, chunk.chunk, known, &|member| repair_state.arriving(member))?;
+        chunk.stripe = namenode.with_health(|known| Siblings::load(view, chunk.chunk, known, &arriving))?;
     }
     namenode.term.placer.annotate(view, nodes, &mut chunks)?;
     Ok(chunks)

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dfs_meta::inspect::health::{self, Known};
+use dfs_meta::inspect::health;
 use dfs_meta::inspect::query;
 use dfs_meta::machine::stripes;
 use dfs_meta::state::rows::{self, ChunkFileRow};
@@ -87,8 +87,7 @@ pub fn describe(
             found.extend(stripes::of_chunk(view, chunk)?);
         }
     }
-    let live = |node| namenode.liveness(node) == Liveness::Live;
-    let known = Known { live: &live, bad: &|chunk, node| namenode.term.repair_state.is_bad(chunk, node) };
+    let is_bad = |chunk, node| namenode.term.repair_state.is_bad(chunk, node);
     let mut infos = Vec::new();
     for (id, stripe) in found {
         let mut members = Vec::new();
@@ -102,10 +101,10 @@ pub fn describe(
                 sealed: row.is_sealed(),
                 target: row.target,
                 replicas: row.replicas.iter().map(|node| (*node, namenode.liveness(*node))).collect(),
-                damaged: row.replicas.iter().copied().filter(|node| (known.bad)(chunk, *node)).collect(),
+                damaged: row.replicas.iter().copied().filter(|node| is_bad(chunk, *node)).collect(),
             }));
         }
-        let margin = health::margin_of(view, &stripe, known)?;
+        let margin = namenode.with_health(|known| health::margin_of(view, &stripe, known))?;
         infos.push(StripeInfo { stripe: id, scheme: stripe.scheme, state: stripe.state, members, margin });
     }
     Ok(infos)

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use dfs_meta::machine::rules;
 use dfs_meta::state::rows;
 use dfs_meta::{Command, Fault, View};
-use dfs_proto::msg::admin::{AdminReply, AdminRequest, AdminState, Liveness};
+use dfs_proto::msg::admin::{AdminReply, AdminRequest, AdminState};
 use dfs_proto::msg::keys::is_restricted;
 use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::msg::upgrade::{
@@ -148,7 +148,7 @@ async fn status(namenode: &Arc<Namenode>) -> Result<UpgradeStatus, WireError> {
     pending.truncate(UPGRADE_LIST_MAX);
     let mut unready = namenode.read(|view| namenode.datanodes(view))?;
     let has_scanned = |node| namenode.nodes.seen(node).is_some_and(|seen| seen.scanned);
-    unready.retain(|node| namenode.liveness(*node) != Liveness::Live || !has_scanned(*node));
+    unready.retain(|node| !namenode.is_live(*node) || !has_scanned(*node));
     let from = NodeId(namenode.process.config.node);
     Ok(UpgradeStatus { from, leading, finalized: namenode.is_finalized(), versions, pending, unready })
 }
@@ -182,7 +182,7 @@ fn datanodes(namenode: &Namenode, view: &dyn View) -> Result<Vec<Process>, Fault
     let mut reports: HashMap<_, _> = reports.into_iter().map(|node| (node.node, node.report)).collect();
     let mut found = Vec::new();
     for node in namenode.datanodes(view)? {
-        let is_live = namenode.liveness(node) == Liveness::Live;
+        let is_live = namenode.is_live(node);
         let is_retired =
             matches!(admin_states.get(&node), Some(AdminState::Decommissioned { .. } | AdminState::Removing { .. }));
         if is_retired && !is_live {

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::driver::{RunsOn, Step, Worker};
 use crate::leader::ClassAnswer;
 use crate::namenode::Namenode;
-use crate::server::placement::{load_chunks, node_views};
+use crate::server::placement::load_chunks;
 
 /// The pause between two steps without and with chunks in progress.
 const IDLE_PAUSE: Duration = Duration::from_secs(1);
@@ -77,7 +77,7 @@ fn look(namenode: &Namenode, view: &dyn View, mut lanes: Lanes) -> Result<(Lanes
     lanes.retain(|class, _| counts.contains_key(class));
     let (mut commands, mut movable) = (Vec::new(), Vec::new());
     if !counts.is_empty() {
-        let nodes = node_views(namenode, view)?;
+        let nodes = namenode.node_views(view)?;
         for class in counts.into_keys() {
             let lane = lanes.entry(class.clone()).or_default();
             lane.refill(view, &class)?;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use dfs_meta::state::extents::ExtentSet;
 use dfs_meta::state::rows::{self, ChunkRow, ChunkState, JournalRow};
 use dfs_meta::{Command, Fault, View};
-use dfs_proto::msg::admin::{AdminState, Liveness};
+use dfs_proto::msg::admin::AdminState;
 use dfs_proto::msg::node::Order;
 use dfs_proto::{ChunkId, FoundRecord, InodeId, SessionId, WireError};
 use tokio::sync::Notify;
@@ -112,7 +112,7 @@ pub(super) fn collect(
     let admin_states = namenode.read(rows::admin_states)?;
     let gone = |node| matches!(admin_states.get(&node), Some(AdminState::Removing { .. } | AdminState::Removed { .. }));
     let failed = namenode.nodes.with_failed_volume();
-    let is_away = |node| namenode.liveness(node) != Liveness::Live || failed.contains(&node);
+    let is_away = |node| !namenode.is_live(node) || failed.contains(&node);
     let has_dropped = row.replicas.len() < usize::from(row.target);
     let holders = namenode.term.journals.holders(chunk, &row.replicas, has_dropped, is_away);
     match namenode.term.journals.collected(chunk, &holders, required, &gone, Instant::now()) {

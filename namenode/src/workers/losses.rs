@@ -7,7 +7,6 @@ use dfs_meta::inspect::health::Known;
 use dfs_meta::{Fault, View};
 use dfs_planner::repair::Trouble;
 use dfs_planner::retention::loss::{Losses, Plan};
-use dfs_proto::msg::admin::Liveness;
 use dfs_proto::{ErrorKind, WireError};
 use tokio::time::Instant;
 use tracing::info;
@@ -59,7 +58,7 @@ pub fn plan(namenode: &Namenode, view: &dyn View, limit: usize, with_damaged: bo
     if !namenode.nodes.are_known(&namenode.datanodes(view)?, Instant::now()) {
         return Ok(Plan::default());
     }
-    let live = |node| namenode.liveness(node) == Liveness::Live;
+    let live = |node| namenode.is_live(node);
     let bad = |chunk, node| namenode.term.repair_state.is_bad(chunk, node);
     let losses =
         Losses::new(view, Known { live: &live, bad: &bad })?.with_failed_volumes(namenode.nodes.with_failed_volume());

@@ -137,7 +137,7 @@ fn plan_and_order(
     let broken = namenode.nodes.paths().broken();
     for chunk in chunks.iter_mut().chain(&mut movable).filter(|_| !broken.is_empty()) {
         let mut sources = chunk.replicas.clone();
-        sources.retain(|node| !chunk.bad.contains(node) && namenode.liveness(*node) == Liveness::Live);
+        sources.retain(|node| !chunk.bad.contains(node) && namenode.is_live(*node));
         chunk.failed.extend(broken.cut_off_from(&sources));
     }
     let mut plan = repair::plan(&chunks, &movable, nodes, policy);
@@ -172,11 +172,10 @@ fn plan_and_order(
 /// Orders the verification of a damaged chunk's other replicas, because only verified ones may replace the damaged one.
 /// Also verifies the replicas on datanodes whose digests keep differing from the rows.
 fn prove(namenode: &Namenode, chunk: &ChunkView) {
-    let live = |node: &NodeId| namenode.liveness(*node) == Liveness::Live;
     let (shard, now) = (digest_shard(chunk.chunk), Instant::now());
     let is_asked =
         |node: &&NodeId| !chunk.bad.is_empty() || namenode.term.reports.goes_on_differing(**node, shard, now);
-    for node in chunk.unproven.iter().filter(|node| live(node)).filter(is_asked) {
+    for node in chunk.unproven.iter().filter(|node| namenode.is_live(**node)).filter(is_asked) {
         if namenode.term.repair_state.may_ask(chunk.chunk, *node, Instant::now()) {
             namenode.term.orders.push(*node, Order::Verify { chunk: chunk.chunk, epoch: chunk.epoch, len: chunk.len });
         }

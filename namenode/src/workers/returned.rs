@@ -9,7 +9,6 @@ use dfs_meta::state::rows;
 use dfs_meta::{Fault, View};
 use dfs_planner::repair::Trouble;
 use dfs_proto::chunk::digest_shard;
-use dfs_proto::msg::admin::Liveness;
 use dfs_proto::{ChunkId, Epoch, NodeId, WireError};
 
 use super::driver::{RunsOn, Step, Worker};
@@ -47,7 +46,7 @@ fn returned(
         let Trouble::Bad(chunk, node) = trouble else { continue };
         let of_node = found.entry(node).or_default();
         if of_node.len() < PER_NODE_MAX
-            && namenode.liveness(node) == Liveness::Live
+            && namenode.is_live(node)
             && agreement.holds(node, digest_shard(chunk))?
             && let Some(row) = rows::chunk(view, chunk)?.filter(|row| row.replicas.contains(&node))
         {

@@ -173,7 +173,7 @@ fn pass(
     let key = signing_key(namenode, view)?.filter(|_| namenode.nodes.have_had_their_say(&ids, now));
     let Some(key) = key else { return Ok(Default::default()) };
     let nodes = namenode.nodes.for_placement(&ids, &rows::admin_states(view)?, now);
-    let live = |node| namenode.liveness(node) == Liveness::Live;
+    let live = |node| namenode.is_live(node);
     let bad = |chunk, node| namenode.term.repair_state.is_bad(chunk, node);
     let mut pass = Pass {
         namenode,
@@ -203,10 +203,6 @@ fn pass(
 }
 
 impl Pass<'_> {
-    fn is_good(&self, chunk: ChunkId, node: NodeId) -> bool {
-        (self.known.live)(node) && !(self.known.bad)(chunk, node)
-    }
-
     /// The one of these datanodes that the placement rule selects for a chunk.
     fn pick(&self, chunk: ChunkId, len: u32, nodes: &[NodeView]) -> Option<NodeId> {
         let wanted = Wanted { bytes: len.into(), ..Wanted::chunk(1) };
@@ -219,7 +215,7 @@ impl Pass<'_> {
         let TermState { repair_state, orders, reports, .. } = &self.namenode.term;
         let (mut confirmed, shard) = (Vec::new(), digest_shard(chunk));
         for node in row.replicas.iter().copied() {
-            if !self.is_good(chunk, node) {
+            if !self.known.is_good(chunk, node) {
                 continue;
             }
             if self.agreement.holds(node, shard)? || repair_state.was_read_lately(chunk, node) {
@@ -237,7 +233,7 @@ impl Pass<'_> {
         let is_busy = repair_state.copy_under_way(chunk, target) || repair_state.is_being_deleted(chunk, target);
         let Some(row) = rows::chunk(self.view, chunk)?.filter(|_| !is_busy) else { return Ok(()) };
         let mut sources = Vec::new();
-        for node in row.replicas.iter().copied().filter(|node| self.is_good(chunk, *node)) {
+        for node in row.replicas.iter().copied().filter(|node| self.known.is_good(chunk, *node)) {
             sources.extend(rows::datanode(self.view, node)?.map(|known| ReplicaAt { node, addr: known.addr }));
         }
         let Some(source) = sources.first().map(|source| source.node) else { return Ok(()) };
@@ -273,8 +269,7 @@ pub fn ticket(
     let hash = stripe.members.iter().find(|member| member.chunk == chunk).map(|member| member.hash);
     let hash = hash.filter(|_| stripe.state != StripeState::Encoding);
     let (Some(hash), Some(key)) = (hash, signing_key(namenode, view)?) else { return Ok(None) };
-    let is_good =
-        |member, node| namenode.liveness(node) == Liveness::Live && !namenode.term.repair_state.is_bad(member, node);
+    let is_good = |member, node| namenode.is_good(member, node);
     let mut layout = erasure::layout(view, &stripe, &is_good)?;
     let sources = layout.members.iter().filter(|member| member.chunk != chunk && !member.replicas.is_empty());
     if sources.count() < stripe.data().len() {

@@ -11,7 +11,6 @@ use dfs_planner::retention::purging::EarlyPurge;
 use dfs_planner::trash;
 use dfs_proto::{Timestamp, WireError};
 use dfs_rpc::Moment;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
@@ -81,8 +80,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
 /// Whether space is scarce on the datanodes, or on this namenode, which stores the rows of the trash.
 fn is_space_scarce(namenode: &Arc<Namenode>) -> Result<bool, WireError> {
     let (nodes, copies) = namenode.read(|view| {
-        let nodes = namenode.nodes.for_repair(&namenode.datanodes(view)?, &rows::admin_states(view)?, Instant::now());
-        Ok((nodes, rows::config(view)?.map_or(0, |config| config.default_replication)))
+        Ok((namenode.node_views(view)?, rows::config(view)?.map_or(0, |config| config.default_replication)))
     })?;
     Ok(trash::is_space_scarce(&nodes, copies) || namenode.process.reserve.is_short())
 }

@@ -11,7 +11,6 @@ use dfs_meta::{Fault, View};
 use dfs_planner::compaction::{self, Backlog, Candidate, CompactionPlan, Conditions, Index};
 use dfs_planner::placement::{self, NodeView, Wanted};
 use dfs_proto::limits::{CHUNK_MAX, REPLICATION_MAX};
-use dfs_proto::msg::admin::Liveness;
 use dfs_proto::placement::Rule;
 use dfs_proto::{ChunkId, NodeId};
 use tokio::time::Instant;
@@ -140,8 +139,7 @@ impl Search {
         self.catch_up(view, hinted, index, now - self.began)?;
 
         let (roster, under_way) = (namenode.state.roster()?, rows::compactions(view)?);
-        let live: BTreeSet<NodeId> =
-            roster.ids.iter().copied().filter(|node| namenode.liveness(*node) == Liveness::Live).collect();
+        let live: BTreeSet<NodeId> = roster.ids.iter().copied().filter(|node| namenode.is_live(*node)).collect();
         let nodes = namenode.nodes.for_placement(&roster.ids, &roster.admin_states, now);
         let mut cluster = Cluster { nodes, live, busy: compaction::busy(&under_way), writing: BTreeMap::new() };
         for chunk in under_way.keys() {
@@ -342,6 +340,7 @@ impl Standing {
 #[cfg(test)]
 mod tests {
     use dfs_meta::state::spread::Place;
+    use dfs_proto::msg::admin::Liveness;
 
     use super::*;
 

@@ -86,7 +86,7 @@ impl Pass<'_> {
             if !is_home {
                 self.copy(chunk, home, self.memory.encoding.age(id, self.now) < MOVES_PACED_FOR)?;
             }
-            is_ready &= is_home && self.is_good(chunk, home);
+            is_ready &= is_home && self.known.is_good(chunk, home);
         }
         let Self { namenode, view, key, now, .. } = &*self;
         let is_data = |chunk| stripe.data().iter().any(|member| member.chunk == chunk);
@@ -96,7 +96,8 @@ impl Pass<'_> {
                 Progress::Failed(reason) => return Ok(Some(format!("node {home}: {reason}"))),
                 Progress::Running => {}
                 Progress::Due => {
-                    let layout = erasure::layout(*view, stripe, &|of, node| is_data(of) && self.is_good(of, node))?;
+                    let layout =
+                        erasure::layout(*view, stripe, &|of, node| is_data(of) && self.known.is_good(of, node))?;
                     let stripe = StripeTicket::sign(key, layout);
                     namenode.term.orders.push(home, Order::Encode { chunk, epoch: Epoch::FIRST, stripe });
                 }
