@@ -74,7 +74,7 @@ pub fn start(
     workers.spawn(sessions::run(namenode.clone(), shutdown.clone()));
     workers.spawn(driver::run::<leased_journals::Revoke>(namenode.clone(), shutdown.clone()));
     workers.spawn(driver::run::<journals::Replay>(namenode.clone(), shutdown.clone()));
-    workers.spawn_on(knock::run(namenode.clone(), shutdown.clone()), background);
+    workers.spawn_on(driver::run::<knock::Knock>(namenode.clone(), shutdown.clone()), background);
     workers.spawn_on(reachability::run(namenode.clone(), shutdown.clone()), background);
     workers.spawn_on(repair::run(namenode.clone(), shutdown.clone()), background);
     workers.spawn_on(compaction::run(namenode.clone(), shutdown.clone()), background);

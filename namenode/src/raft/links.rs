@@ -60,18 +60,14 @@ impl Link {
         Attempt { link: self.clone(), answered: false }
     }
 
-    async fn keep_up(&self, endpoint: Endpoint, shutdown: CancellationToken) {
+    async fn keep_up(&self, endpoint: Endpoint) {
         let mut pause = PAUSE;
         let mut tries = 0;
         let mut outage = Outage::default();
         loop {
             if let Some(target) = self.target(tries).filter(|_| self.needs_dialling()) {
                 self.record_key_refusal().await;
-                let dial = tokio::time::timeout(DIAL_DEADLINE, endpoint.connect(&target));
-                let dialled = tokio::select! {
-                    () = shutdown.cancelled() => return,
-                    dialled = dial => dialled,
-                };
+                let dialled = tokio::time::timeout(DIAL_DEADLINE, endpoint.connect(&target)).await;
                 match dialled.unwrap_or(Err(RpcError::Timeout(DIAL_DEADLINE.as_millis()))) {
                     Ok(connection) => {
                         info!(peer = self.node, addr = %target.addr, "connected to namenode");
@@ -84,20 +80,13 @@ impl Link {
                     Err(error) => {
                         self.log_failure(&mut outage, &error);
                         tries += 1;
-                        tokio::select! {
-                            () = shutdown.cancelled() => return,
-                            () = tokio::time::sleep(pause) => {}
-                        }
+                        tokio::time::sleep(pause).await;
                         pause = (pause * 2).min(PAUSE_MAX);
                         continue;
                     }
                 }
             }
-            tokio::select! {
-                () = shutdown.cancelled() => return,
-                () = self.wake.notified() => {}
-                () = tokio::time::sleep(crate::ticks::aligned(CHECK)) => {}
-            }
+            let _ = tokio::time::timeout(crate::ticks::aligned(CHECK), self.wake.notified()).await;
         }
     }
 
@@ -217,7 +206,7 @@ impl Links {
         });
         let end = inner.shutdown.child_token();
         let (task, endpoint, ended) = (link.clone(), inner.endpoint.clone(), end.clone());
-        tokio::spawn(async move { task.keep_up(endpoint, ended).await });
+        tokio::spawn(async move { ended.run_until_cancelled(task.keep_up(endpoint)).await });
         links.insert(node, (link.clone(), end));
         Some(link)
     }

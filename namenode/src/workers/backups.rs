@@ -10,6 +10,7 @@ use dfs_proto::{ChunkId, WireError};
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
+use super::driver::rest;
 use crate::namenode::Namenode;
 
 /// How soon a new leader continues the work of the last one.
@@ -18,12 +19,7 @@ const TICK: Duration = Duration::from_secs(10);
 pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
     // The pins at the start of the last complete sweep. Chunks become releasable only when the pins change.
     let mut swept = BackupsRow::default();
-    loop {
-        tokio::select! {
-            () = shutdown.cancelled() => return,
-            () = namenode.backups_changed.notified() => {}
-            () = tokio::time::sleep(TICK) => {}
-        }
+    while rest(TICK, Some(&namenode.backups_changed), &shutdown).await {
         if let Err(fault) = namenode.consensus.exports.end_finished(&namenode.state) {
             namenode.faulted(&fault);
         }

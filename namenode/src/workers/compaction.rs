@@ -22,6 +22,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
+use super::driver::rest;
 use crate::leader::Next;
 use crate::namenode::Namenode;
 use crate::server::placement::chunk_id_turn;
@@ -54,12 +55,7 @@ impl Term {
 
 pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
     let (mut current, mut pause): (Option<Term>, _) = (None, TICK);
-    loop {
-        tokio::select! {
-            () = shutdown.cancelled() => return,
-            () = namenode.compaction_wanted.notified() => {}
-            () = tokio::time::sleep(pause) => {}
-        }
+    while rest(pause, Some(&namenode.compaction_wanted), &shutdown).await {
         pause = TICK;
         let Some(number) = namenode.leading().ok().filter(|_| !namenode.in_safe_mode()) else {
             current = None;

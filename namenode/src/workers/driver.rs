@@ -67,11 +67,15 @@ pub async fn run<W: Worker>(namenode: Arc<Namenode>, shutdown: CancellationToken
 
 /// Waits until the next step is due. Returns false at shutdown.
 async fn pause(last: Step, interval: Duration, wake_up: Option<&Notify>, shutdown: &CancellationToken) -> bool {
-    let pause = match last {
-        Step::Idle => interval,
-        Step::Busy => return !shutdown.is_cancelled(),
-        Step::After(pause) => pause,
-    };
+    match last {
+        Step::Idle => rest(interval, wake_up, shutdown).await,
+        Step::Busy => !shutdown.is_cancelled(),
+        Step::After(pause) => rest(pause, wake_up, shutdown).await,
+    }
+}
+
+/// Waits for `pause`, or until `wake_up` is notified. Returns false at shutdown.
+pub async fn rest(pause: Duration, wake_up: Option<&Notify>, shutdown: &CancellationToken) -> bool {
     let due = async {
         match wake_up {
             Some(signal) => _ = tokio::time::timeout(pause, signal.notified()).await,

@@ -6,17 +6,14 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
+use super::driver::rest;
 use crate::group;
 use crate::namenode::Namenode;
 
 const PERIOD: Duration = Duration::from_millis(500);
 
 pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
-    loop {
-        tokio::select! {
-            () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(crate::ticks::aligned(PERIOD)) => {}
-        }
+    while rest(crate::ticks::aligned(PERIOD), None, &shutdown).await {
         // The next tick retries after a failure.
         if let Err(error) = group::tend(&namenode).await {
             debug!(%error, "membership maintenance failed; will retry");

@@ -12,14 +12,7 @@ use tokio_util::sync::CancellationToken;
 use crate::namenode::Namenode;
 
 pub async fn run(namenode: Arc<Namenode>, mut events: mpsc::Receiver<Event>, shutdown: CancellationToken) {
-    loop {
-        let event = tokio::select! {
-            () = shutdown.cancelled() => return,
-            event = events.recv() => match event {
-                Some(event) => event,
-                None => return,
-            },
-        };
+    while let Some(Some(event)) = shutdown.run_until_cancelled(events.recv()).await {
         // The state machine drops events while the queue is full.
         if events.len() + 1 >= events.max_capacity() {
             namenode.compaction_hints.changes_lost();

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
+use super::driver::rest;
 use crate::console::clients::describe_mount;
 use crate::namenode::Namenode;
 use crate::server::{losses, opens};
@@ -27,12 +28,8 @@ const ADOPT_EVERY: u32 = 20;
 
 pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
     let mut tick: u32 = 0;
-    loop {
+    while rest(crate::ticks::aligned(TICK), None, &shutdown).await {
         tick = tick.wrapping_add(1);
-        tokio::select! {
-            () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(crate::ticks::aligned(TICK)) => {}
-        }
         namenode.notice_pause();
         if namenode.leading().is_err() {
             continue;

@@ -30,6 +30,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
+use super::driver::rest;
 use crate::leader::{CopyInFlight, TermState};
 use crate::namenode::{Agreement, Namenode};
 
@@ -46,12 +47,7 @@ const JOB: &str = "stripes";
 
 pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
     let mut memory = Memory::default();
-    loop {
-        tokio::select! {
-            () = shutdown.cancelled() => return,
-            () = namenode.encodings.wanted.notified() => {}
-            () = tokio::time::sleep(TICK) => {}
-        }
+    while rest(TICK, Some(&namenode.encodings.wanted), &shutdown).await {
         let Ok(term) = namenode.leading() else { continue };
         if memory.term != term {
             memory = Memory { term, ..Memory::default() };

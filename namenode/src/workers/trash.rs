@@ -14,6 +14,7 @@ use dfs_rpc::Moment;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
+use super::driver::rest;
 use crate::namenode::Namenode;
 
 /// The time between two passes. It is long enough for the space that one pass has freed to show.
@@ -56,11 +57,7 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
     let clock = namenode.consensus.clock();
     let started = Moment::now();
     let mut expiry = Expiry { trusted: clock.agreed(), at: started };
-    loop {
-        tokio::select! {
-            () = shutdown.cancelled() => return,
-            () = tokio::time::sleep(TICK) => {}
-        }
+    while rest(TICK, None, &shutdown).await {
         let now = expiry.now(clock.agreed(), Moment::now());
         if namenode.leading().is_err() || namenode.in_safe_mode() {
             scarce = 0;
