@@ -18,7 +18,6 @@ use super::driver::{RunsOn, Step, Worker};
 use crate::namenode::Namenode;
 use crate::server::{admin_states, groups};
 
-const TICK: Duration = Duration::from_secs(1);
 /// The most writers that one step asks to move. The next step asks the rest, and those that have not moved.
 const WRITERS_MAX: usize = 4096;
 
@@ -26,50 +25,46 @@ const WRITERS_MAX: usize = 4096;
 pub struct AdminStates;
 
 impl Worker for AdminStates {
-    const INTERVAL: Duration = TICK;
+    const INTERVAL: Duration = Duration::from_secs(1);
     const RUNS_ON: RunsOn = RunsOn::Leader;
     const FAILURE: &'static str = "cannot update datanode admin states";
 
     async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
-        step(namenode).await.map(|()| Step::Idle)
-    }
-}
-
-async fn step(namenode: &Arc<Namenode>) -> Result<(), WireError> {
-    let now = namenode.consensus.now();
-    let roster = namenode.roster()?;
-    let (due, writers) = namenode
-        .read_long_with(move |me, view| {
-            let mut writers = admin_state::open_on(view, &admin_state::leaving(&roster.admin_states), WRITERS_MAX)?;
-            // If too few fast datanodes remain for a chunk's replicas, a slow replica is better than a missing one.
-            let (slow, quick) = by_sync_latency(me, &roster.ids, &roster.admin_states);
-            let slow = admin_state::open_on(view, &slow, WRITERS_MAX)?;
-            writers.extend(slow.into_iter().filter(|(_, _, row)| usize::from(row.target) <= quick));
-            Ok((admin_state::due(view, now)?, writers))
-        })
-        .await?;
-    for (node, chunk, row) in writers {
-        namenode.term.orders.push(node, Order::EndAppends { chunk, epoch: row.epoch });
-    }
-    let mut emptied = Vec::new();
-    for command in due {
-        let Command::SetAdminState { node, before, after } = command else { continue };
-        match after {
-            AdminState::Serving => admin_states::commit(namenode, node, before, after).await?,
-            _ => emptied.push((node, before, after)),
+        let now = namenode.consensus.now();
+        let roster = namenode.roster()?;
+        let (due, writers) = namenode
+            .read_long_with(move |me, view| {
+                let mut writers = admin_state::open_on(view, &admin_state::leaving(&roster.admin_states), WRITERS_MAX)?;
+                // If too few fast datanodes remain for a chunk's replicas, a slow replica is better than a missing one.
+                let (slow, quick) = by_sync_latency(me, &roster.ids, &roster.admin_states);
+                let slow = admin_state::open_on(view, &slow, WRITERS_MAX)?;
+                writers.extend(slow.into_iter().filter(|(_, _, row)| usize::from(row.target) <= quick));
+                Ok((admin_state::due(view, now)?, writers))
+            })
+            .await?;
+        for (node, chunk, row) in writers {
+            namenode.term.orders.push(node, Order::EndAppends { chunk, epoch: row.epoch });
         }
-    }
-    // The other groups take these steps when they copy group 0's admin states.
-    if emptied.is_empty() || !namenode.group().is_first() {
-        return Ok(());
-    }
-    let released = groups::spread::to_all(namenode, None).await?;
-    for (node, before, after) in emptied {
-        if released.iter().all(|nodes| nodes.contains(&node)) {
-            admin_states::commit(namenode, node, before, after).await?;
+        let mut emptied = Vec::new();
+        for command in due {
+            let Command::SetAdminState { node, before, after } = command else { continue };
+            match after {
+                AdminState::Serving => admin_states::commit(namenode, node, before, after).await?,
+                _ => emptied.push((node, before, after)),
+            }
         }
+        // The other groups take these steps when they copy group 0's admin states.
+        if emptied.is_empty() || !namenode.group().is_first() {
+            return Ok(Step::Idle);
+        }
+        let released = groups::spread::to_all(namenode, None).await?;
+        for (node, before, after) in emptied {
+            if released.iter().all(|nodes| nodes.contains(&node)) {
+                admin_states::commit(namenode, node, before, after).await?;
+            }
+        }
+        Ok(Step::Idle)
     }
-    Ok(())
 }
 
 /// The slow datanodes, and the number of other datanodes that take new chunks.

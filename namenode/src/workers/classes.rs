@@ -52,21 +52,16 @@ impl Worker for Classes {
     const FAILURE: &'static str = "moving chunks between storage classes failed";
 
     async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
-        let (lanes, pause) = step(namenode, std::mem::take(&mut self.0)).await?;
+        let (lanes, begun) = (std::mem::take(&mut self.0), Instant::now());
+        let (lanes, commands) = namenode.read_long_with(move |me, view| look(me, view, lanes)).await?;
+        let is_busy = !commands.is_empty() || lanes.values().any(|lane| !lane.window.is_empty());
+        let pause = (begun.elapsed() * PAUSE_FACTOR).max(if is_busy { BUSY_PAUSE } else { IDLE_PAUSE });
+        for command in commands {
+            namenode.propose(Command::Classes(command)).await?;
+        }
         self.0 = lanes;
         Ok(Step::After(pause))
     }
-}
-
-async fn step(namenode: &Arc<Namenode>, lanes: Lanes) -> Result<(Lanes, Duration), WireError> {
-    let begun = Instant::now();
-    let (lanes, commands) = namenode.read_long_with(move |me, view| look(me, view, lanes)).await?;
-    let is_busy = !commands.is_empty() || lanes.values().any(|lane| !lane.window.is_empty());
-    let pause = (begun.elapsed() * PAUSE_FACTOR).max(if is_busy { BUSY_PAUSE } else { IDLE_PAUSE });
-    for command in commands {
-        namenode.propose(Command::Classes(command)).await?;
-    }
-    Ok((lanes, pause))
 }
 
 fn look(namenode: &Namenode, view: &dyn View, mut lanes: Lanes) -> Result<(Lanes, Vec<ClassCommand>), Fault> {

@@ -12,8 +12,6 @@ use dfs_proto::{InodeId, WireError};
 use super::driver::{RunsOn, Step, Worker};
 use crate::namenode::Namenode;
 
-const TICK: Duration = Duration::from_millis(250);
-
 /// A search for due reviews starts this long before the previous one ended, so that it need not skip every deleted row.
 const OVERLAP_S: u64 = 5;
 
@@ -22,44 +20,38 @@ const RESTART_S: u64 = 60;
 
 /// Where the searches in the two queues continue.
 #[derive(Default)]
-struct Cursors {
+pub struct Lifecycle {
     walk: InodeId,
     review_s: u64,
     restarted_s: u64,
 }
 
-#[derive(Default)]
-pub struct Lifecycle(Cursors);
-
 impl Worker for Lifecycle {
-    const INTERVAL: Duration = TICK;
+    const INTERVAL: Duration = Duration::from_millis(250);
     const RUNS_ON: RunsOn = RunsOn::LeaderOutsideSafeMode;
     const FAILURE: &'static str = "cannot apply quotas and policies";
 
     async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
-        let has_more = namenode.read(rows::quota_domains)?.is_some() && step(namenode, &mut self.0).await?;
-        Ok(if has_more { Step::Busy } else { Step::Idle })
+        if namenode.read(rows::quota_domains)?.is_none() {
+            return Ok(Step::Idle);
+        }
+        let walked = walk(namenode, &mut self.walk).await?;
+        let now_s = lifecycle::seconds(namenode.consensus.now());
+        if now_s.abs_diff(self.restarted_s) >= RESTART_S {
+            (self.review_s, self.restarted_s) = (0, now_s);
+        }
+        let from_s = self.review_s;
+        let batch = namenode.read_long(move |view| lifecycle::review(view, from_s, now_s)).await?;
+        let more_from_s = batch.more_from_s;
+        propose(namenode, batch).await?;
+        self.review_s = more_from_s.unwrap_or(now_s.saturating_sub(OVERLAP_S));
+        Ok(if walked || more_from_s.is_some() { Step::Busy } else { Step::Idle })
     }
-}
-
-/// Returns whether more work is waiting.
-async fn step(namenode: &Arc<Namenode>, cursors: &mut Cursors) -> Result<bool, WireError> {
-    let walked = walk(namenode, cursors).await?;
-    let now_s = lifecycle::seconds(namenode.consensus.now());
-    if now_s.abs_diff(cursors.restarted_s) >= RESTART_S {
-        (cursors.review_s, cursors.restarted_s) = (0, now_s);
-    }
-    let from_s = cursors.review_s;
-    let batch = namenode.read_long(move |view| lifecycle::review(view, from_s, now_s)).await?;
-    let more_from_s = batch.more_from_s;
-    propose(namenode, batch).await?;
-    cursors.review_s = more_from_s.unwrap_or(now_s.saturating_sub(OVERLAP_S));
-    Ok(walked || more_from_s.is_some())
 }
 
 /// Continues the next walks. They take turns, because one may be waiting for another.
-async fn walk(namenode: &Arc<Namenode>, cursors: &mut Cursors) -> Result<bool, WireError> {
-    let from = std::mem::take(&mut cursors.walk);
+async fn walk(namenode: &Arc<Namenode>, cursor: &mut InodeId) -> Result<bool, WireError> {
+    let from = std::mem::take(cursor);
     if namenode.read(rows::quota_domains)?.is_none_or(|row| row.walks == 0) {
         return Ok(false);
     }
@@ -74,7 +66,7 @@ async fn walk(namenode: &Arc<Namenode>, cursors: &mut Cursors) -> Result<bool, W
         })
         .await?;
     let Some(first) = inodes.first() else { return Ok(from != InodeId::default()) };
-    cursors.walk = InodeId(first.0 + 1);
+    *cursor = InodeId(first.0 + 1);
     namenode.propose(Command::Domain(DomainCommand::Walk { inodes })).await.map(|_| true)
 }
 

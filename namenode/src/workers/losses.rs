@@ -14,7 +14,6 @@ use tracing::info;
 use super::driver::{RunsOn, Step, Worker};
 use crate::namenode::Namenode;
 
-const TICK: Duration = Duration::from_secs(3);
 /// The chunks of each removed datanode that one step examines. Repair takes the others off it, so the lost ones remain.
 const CHUNKS_MAX: usize = 1024;
 
@@ -25,31 +24,26 @@ const NOT_ACCEPTED: &str = "repair cannot recover some chunks; `dfs fsck` lists 
 pub struct LostChunks;
 
 impl Worker for LostChunks {
-    const INTERVAL: Duration = TICK;
+    const INTERVAL: Duration = Duration::from_secs(3);
     const RUNS_ON: RunsOn = RunsOn::LeaderOutsideSafeMode;
     const FAILURE: &'static str = "cannot delete lost parity chunks";
 
     async fn step(&mut self, namenode: &Arc<Namenode>) -> Result<Step, WireError> {
-        step(namenode).await?;
+        let plan = namenode.read_long_with(|me, view| plan(me, view, CHUNKS_MAX, true)).await?;
+        namenode.term.repair_state.job_is_stuck("losses", [(NOT_ACCEPTED, plan.with_data.len() as u64)]);
+        for (chunk, command) in plan.without_data {
+            // Repair may be assembling a copy from the damaged replicas.
+            if !namenode.term.repair_state.arriving(chunk).is_empty() {
+                continue;
+            }
+            match namenode.propose(command).await {
+                Ok(_) => info!(%chunk, "deleted a lost chunk that only added redundancy to a backup"),
+                Err(error) if error.kind == ErrorKind::Stale => {}
+                Err(error) => return Err(error),
+            }
+        }
         Ok(Step::Idle)
     }
-}
-
-async fn step(namenode: &Arc<Namenode>) -> Result<(), WireError> {
-    let plan = namenode.read_long_with(|me, view| plan(me, view, CHUNKS_MAX, true)).await?;
-    namenode.term.repair_state.job_is_stuck("losses", [(NOT_ACCEPTED, plan.with_data.len() as u64)]);
-    for (chunk, command) in plan.without_data {
-        // Repair may be assembling a copy from the damaged replicas.
-        if !namenode.term.repair_state.arriving(chunk).is_empty() {
-            continue;
-        }
-        match namenode.propose(command).await {
-            Ok(_) => info!(%chunk, "deleted a lost chunk that only added redundancy to a backup"),
-            Err(error) if error.kind == ErrorKind::Stale => {}
-            Err(error) => return Err(error),
-        }
-    }
-    Ok(())
 }
 
 /// Judges up to `limit` chunks of each removed datanode, and `with_damaged` also the chunks with damaged replicas.

@@ -12,14 +12,12 @@ use tracing::info;
 use super::driver::{RunsOn, Step, Worker};
 use crate::namenode::Namenode;
 
-const TICK: Duration = Duration::from_secs(1);
-
 /// What the previous step of this pass has purged.
 #[derive(Default)]
 pub struct Retained(Option<BeyondQuota>);
 
 impl Worker for Retained {
-    const INTERVAL: Duration = TICK;
+    const INTERVAL: Duration = Duration::from_secs(1);
     const RUNS_ON: RunsOn = RunsOn::LeaderOutsideSafeMode;
     const FAILURE: &'static str = "cannot limit what the trash and snapshots retain under quotas";
 

@@ -11,8 +11,6 @@ use tokio::sync::Notify;
 use super::driver::{RunsOn, Step, Worker};
 use crate::namenode::Namenode;
 
-/// How often the queue is checked without a hint.
-const TICK: Duration = Duration::from_secs(5);
 /// The most inodes and extents in one command. The limits keep it small compared with the clients' proposals.
 const INODES_MAX: usize = 64;
 const EXTENTS_MAX: u32 = 4096;
@@ -21,7 +19,8 @@ const EXTENTS_MAX: u32 = 4096;
 pub struct Reclaim;
 
 impl Worker for Reclaim {
-    const INTERVAL: Duration = TICK;
+    /// How often the queue is checked without a hint.
+    const INTERVAL: Duration = Duration::from_secs(5);
     const RUNS_ON: RunsOn = RunsOn::Leader;
     const FAILURE: &'static str = "cannot reclaim deleted data";
 
