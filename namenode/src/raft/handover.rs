@@ -12,7 +12,7 @@ use dfs_proto::{ErrorKind, WireError};
 use tokio::time::Instant;
 use tracing::{debug, info};
 
-use super::network::{RaftReply, RaftRequest};
+use super::network::RaftRequest;
 use super::node::{Consensus, RaftStatus};
 use super::types::Raft;
 
@@ -162,9 +162,8 @@ impl Consensus {
         }
         let deadline = Instant::now() + ELECTION;
         while Instant::now() < deadline {
-            let asked =
-                self.call(to, &RaftRequest::StartElection { term: raft_status.term }, START_ELECTION_DEADLINE).await;
-            if let Err(error) = asked.as_ref().map(|reply| matches!(reply, RaftReply::RaftStatus)) {
+            let request = RaftRequest::StartElection { term: raft_status.term };
+            if let Err(error) = self.links.call(to, &request, START_ELECTION_DEADLINE).await {
                 debug!(to, %error, "the successor did not start an election");
             }
             if self.comes_true(START_ELECTION_DEADLINE, |now| now.leader.is_some_and(|leader| leader != now.node)).await

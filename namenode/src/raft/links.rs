@@ -10,13 +10,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
-use dfs_proto::{NodeId, Plane, Role};
+use dfs_proto::{ErrorKind, NodeId, Plane, Role, WireError};
 use dfs_rpc::{Connection, Endpoint, Outage, OutageReport, RpcError, Target, node_keys};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
+
+use super::network::{RaftReply, RaftRequest};
 
 /// Pause after a failed dial, doubled up to the second value.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -30,6 +32,7 @@ const CHECK: Duration = Duration::from_millis(100);
 const SILENCES_MAX: u32 = 4;
 
 /// One peer's connection.
+#[derive(Default)]
 pub struct Link {
     node: u64,
     /// The peer's possible addresses, tried in turn. The process that answers must prove that it is this peer.
@@ -54,10 +57,20 @@ impl Link {
         connection
     }
 
-    /// Counts a call; it counts as unanswered unless `Attempt::answered` is called, also when the future
-    /// that holds it is dropped at a deadline.
-    pub fn attempt(self: &Arc<Self>) -> Attempt {
-        Attempt { link: self.clone(), answered: false }
+    /// Sends one request on `connection`. The call counts as unanswered unless the peer replies or refuses, also when
+    /// this future is dropped at a deadline.
+    pub async fn call(
+        &self,
+        connection: &Connection,
+        request: &RaftRequest,
+        within: Duration,
+    ) -> Result<RaftReply, RpcError> {
+        let attempt = Attempt { link: self, answered: false };
+        let result = dfs_rpc::call_large(connection, request, within).await;
+        if matches!(result, Ok(_) | Err(RpcError::Refused(_))) {
+            attempt.answered();
+        }
+        result
     }
 
     async fn keep_up(&self, endpoint: Endpoint) {
@@ -124,19 +137,19 @@ impl Link {
 }
 
 /// A call in progress.
-pub struct Attempt {
-    link: Arc<Link>,
+struct Attempt<'a> {
+    link: &'a Link,
     answered: bool,
 }
 
-impl Attempt {
-    pub fn answered(mut self) {
+impl Attempt<'_> {
+    fn answered(mut self) {
         self.answered = true;
         self.link.silences.store(0, Ordering::Relaxed);
     }
 }
 
-impl Drop for Attempt {
+impl Drop for Attempt<'_> {
     fn drop(&mut self) {
         if !self.answered && self.link.silences.fetch_add(1, Ordering::Relaxed) + 1 >= SILENCES_MAX {
             self.link.wake.notify_one();
@@ -195,15 +208,7 @@ impl Links {
         if addrs.is_empty() {
             return None;
         }
-        let link = Arc::new(Link {
-            node,
-            addrs: Mutex::new(addrs),
-            connection: Mutex::new(None),
-            silences: AtomicU32::new(0),
-            is_member: AtomicBool::new(false),
-            has_refused_key: AtomicBool::new(false),
-            wake: Notify::new(),
-        });
+        let link = Arc::new(Link { node, addrs: Mutex::new(addrs), ..Link::default() });
         let end = inner.shutdown.child_token();
         let (task, endpoint, ended) = (link.clone(), inner.endpoint.clone(), end.clone());
         tokio::spawn(async move { ended.run_until_cancelled(task.keep_up(endpoint)).await });
@@ -236,6 +241,14 @@ impl Links {
 
     pub fn get(&self, node: u64) -> Option<Arc<Link>> {
         self.0.links.lock().get(&node).map(|(link, _)| link.clone())
+    }
+
+    /// Sends one request to a node over the existing connection.
+    pub async fn call(&self, node: u64, request: &RaftRequest, within: Duration) -> Result<RaftReply, WireError> {
+        let unreachable = || WireError::new(ErrorKind::Unavailable, format!("no connection to namenode {node}"));
+        let link = self.get(node).ok_or_else(unreachable)?;
+        let connection = link.connection().ok_or_else(unreachable)?;
+        link.call(&connection, request, within).await.map_err(|error| error.to_wire())
     }
 
     /// The nodes that have a link.

@@ -13,7 +13,7 @@ use openraft::error::{ClientWriteError, RaftError};
 use tokio::time::Instant;
 use tracing::info;
 
-use super::network::{self, RaftReply, RaftRequest};
+use super::network::{RaftReply, RaftRequest};
 use super::node::{Consensus, ProposeError, write_error};
 use super::presence::Presence;
 use super::types::Member;
@@ -32,16 +32,6 @@ const FIRST_CONTACT: Duration = Duration::from_secs(18);
 const CALL: Duration = Duration::from_secs(1);
 
 impl Consensus {
-    /// One request to another namenode.
-    pub(super) async fn call(
-        &self,
-        node: u64,
-        request: &RaftRequest,
-        within: Duration,
-    ) -> Result<RaftReply, WireError> {
-        network::call(&self.links, node, request, within).await
-    }
-
     /// Contacts a namenode that may not be a member yet, and returns its presence.
     ///
     /// # Errors
@@ -51,7 +41,7 @@ impl Consensus {
         let deadline = Instant::now() + FIRST_CONTACT;
         loop {
             let request = RaftRequest::Presence(Box::new((self.presences.tell(), self.presences.opinion(node, None))));
-            match self.call(node, &request, CALL).await {
+            match self.links.call(node, &request, CALL).await {
                 Ok(RaftReply::Presence(told)) => return Ok(told.0),
                 _ if Instant::now() < deadline => tokio::time::sleep(TICK).await,
                 _ => {
@@ -144,7 +134,7 @@ impl Consensus {
             return current(version::PROGRAM.to_owned());
         }
         match self.release_of(node).filter(|_| self.reachable(node)) {
-            Some(Release::Current) => match self.call(node, &RaftRequest::Version, CALL).await {
+            Some(Release::Current) => match self.links.call(node, &RaftRequest::Version, CALL).await {
                 Ok(RaftReply::Version(version)) if version.len() <= VERSION_MAX => current(version),
                 _ => Program::default(),
             },

@@ -19,7 +19,7 @@ use super::claims::Claims;
 use super::elections::Ear;
 use super::handover::Gate;
 use super::lease::Lease;
-use super::links::{Attempt, Link, Links};
+use super::links::{Link, Links};
 use super::log_store::Disk;
 use super::node::RaftStatus;
 use super::presence::{Opinion, Presence, Presences};
@@ -105,26 +105,6 @@ pub enum RaftReply {
     KeptFiles(Digests),
     Boot(u64),
     Claimed,
-}
-
-/// Sends one request to a node over the existing connection.
-pub async fn call(links: &Links, node: u64, request: &RaftRequest, within: Duration) -> Result<RaftReply, WireError> {
-    let unreachable = || WireError::new(ErrorKind::Unavailable, format!("no connection to namenode {node}"));
-    let link = links.get(node).ok_or_else(unreachable)?;
-    let connection = link.connection().ok_or_else(unreachable)?;
-    let attempt = link.attempt();
-    match dfs_rpc::call_large::<_, RaftReply>(&connection, request, within).await {
-        Ok(reply) => {
-            attempt.answered();
-            Ok(reply)
-        }
-        Err(error) => {
-            if matches!(error, RpcError::Refused(_)) {
-                attempt.answered();
-            }
-            Err(error.to_wire())
-        }
-    }
 }
 
 /// Creates the clients for peers. It never dials, because openraft asks for a new client at every read barrier.
@@ -223,24 +203,11 @@ impl Peer {
         let Some(connection) = link.connection() else {
             return Err(unreachable(format!("no connection to namenode {}", self.target)).into());
         };
-        let attempt = link.attempt();
-        let result = dfs_rpc::call_large::<_, RaftReply>(&connection, request, option.hard_ttl()).await;
-        self.judge(attempt, result)
-    }
-
-    fn judge(&self, attempt: Attempt, result: Result<RaftReply, RpcError>) -> Result<RaftReply, CallError> {
-        match result {
-            Ok(reply) => {
-                attempt.answered();
-                Ok(reply)
-            }
-            Err(RpcError::Refused(error)) => {
-                attempt.answered();
-                Err(NetworkError::from(AnyError::error(error)).into())
-            }
+        link.call(&connection, request, option.hard_ttl()).await.map_err(|error| match error {
+            RpcError::Refused(error) => NetworkError::from(AnyError::error(error)).into(),
             // "Unreachable" makes openraft wait before it tries again; a plain network error does not.
-            Err(error) => Err(unreachable(error).into()),
-        }
+            error => unreachable(error).into(),
+        })
     }
 
     async fn append(&mut self, mut rpc: AppendRequest, option: RPCOption) -> Result<AppendResponse, CallError> {

@@ -24,7 +24,7 @@ use tracing::{info, warn};
 use super::claims::Claims;
 use super::links::Links;
 use super::log_store::{Durable, LogStore};
-use super::network::{self, RaftReply, RaftRequest};
+use super::network::{RaftReply, RaftRequest};
 use super::types::{LogId, Member, Metrics, Vote};
 use crate::fail_stop::FailStop;
 use crate::store::hash::{StateHash, odd_one_out};
@@ -538,7 +538,7 @@ impl Presences {
     async fn exchange(&self, links: &Links, peer: u64) -> Option<(u64, Opinion)> {
         let disk = self.said(peer).map(|said| said.disk);
         let request = RaftRequest::Presence(Box::new((self.tell(), self.opinion(peer, disk))));
-        match network::call(links, peer, &request, DEADLINE).await {
+        match links.call(peer, &request, DEADLINE).await {
             Ok(RaftReply::Presence(told)) => {
                 let (said, opinion) = *told;
                 self.take_in(peer, said, &opinion).then_some((peer, opinion))

@@ -12,7 +12,7 @@ use futures::stream::FuturesUnordered;
 use tokio::time::Instant;
 
 use super::links::Links;
-use super::network::{self, RaftReply, RaftRequest};
+use super::network::{RaftReply, RaftRequest};
 use super::node::RaftStatus;
 use super::types::LogId;
 
@@ -27,7 +27,7 @@ pub async fn allows_election(links: &Links, raft_status: &RaftStatus, last: Opti
         raft_status.voters.iter().flatten().copied().filter(|id| *id != raft_status.node).collect();
     let mut answers = FuturesUnordered::new();
     for id in others {
-        answers.push(async move { (id, network::call(links, id, request, within).await) });
+        answers.push(async move { (id, links.call(id, request, within).await) });
     }
     let mut agreed = BTreeSet::from([raft_status.node]);
     let mut deadline = Instant::now() + within;

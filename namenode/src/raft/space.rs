@@ -42,7 +42,7 @@ impl Consensus {
         let me = self.presences.own().node;
         let peers = self.raft_status().members.into_keys().filter(|node| *node != me && self.reachable(*node));
         let asked = peers.map(|node| async move {
-            match self.call(node, &RaftRequest::Space, ANSWER_DEADLINE).await {
+            match self.links.call(node, &RaftRequest::Space, ANSWER_DEADLINE).await {
                 Ok(RaftReply::Space { is_short }) => Some((node, is_short)),
                 _ => None,
             }
