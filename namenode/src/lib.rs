@@ -31,7 +31,8 @@ mod workers;
 
 pub use config::{Config, Peer, StoreSettings, Timers};
 pub use console::uses_https;
-pub use recover::{Left, look, recover};
+pub use raft::Left;
+pub use recover::{look, recover};
 pub use run::run;
 pub use synthetic::files::synthesize_files;
 pub use synthetic::synthesize;

@@ -41,7 +41,7 @@ pub use change::{Change, Picture, Steps, plan};
 pub use clock::machine_time;
 pub use links::Links;
 pub use network::RaftServer;
-pub use node::{Consensus, Options, RaftStatus};
+pub use node::{Consensus, RaftStatus};
 pub use restored::{found_group, position};
 pub use types::Member;
 

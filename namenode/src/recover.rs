@@ -5,22 +5,11 @@
 //! runs.
 
 use anyhow::{Context, ensure};
-use dfs_proto::{NodeId, PeerIdentity, Role, Timestamp};
+use dfs_proto::{NodeId, PeerIdentity, Role};
 use dfs_rpc::{DataDir, Tls};
 
 use crate::config::Config;
-use crate::raft;
-
-/// What a stopped namenode knows about its group.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Left {
-    /// The names or IDs of the other members.
-    pub others: Vec<String>,
-    /// The index of its last log entry.
-    pub last_index: u64,
-    /// The time of the last applied command. The log may have a few later entries.
-    pub applied_at: Timestamp,
-}
+use crate::raft::{self, Left};
 
 /// Reports which members `recover` would remove. Changes nothing.
 ///
@@ -29,12 +18,7 @@ pub struct Left {
 /// group.
 pub fn look(config: &Config) -> anyhow::Result<Left> {
     let data_dir = own_folder(config)?;
-    let raft::Left { others, last_index, applied_at } = raft::look(config.node, &data_dir.contents())?;
-    let name = |(id, member): (u64, raft::Member)| match member.name.is_empty() {
-        true => format!("namenode {id}"),
-        false => member.name,
-    };
-    Ok(Left { others: others.into_iter().map(name).collect(), last_index, applied_at })
+    Ok(raft::look(config.node, &data_dir.contents())?)
 }
 
 /// Makes this namenode a group of its own, from its next start on. The other members must not return: two of them would
@@ -62,10 +46,16 @@ pub fn own_folder(config: &Config) -> anyhow::Result<DataDir> {
 /// The identity in the namenode's certificate, if it matches the configuration.
 pub fn own_identity(config: &Config) -> anyhow::Result<PeerIdentity> {
     config.check()?;
-    let me = Tls::load(&config.tls).context("cannot load the TLS certificate")?.identity();
+    Ok(own_tls(config)?.identity())
+}
+
+/// Loads the certificate, and refuses one that was issued to another node.
+pub fn own_tls(config: &Config) -> anyhow::Result<Tls> {
+    let tls = Tls::load(&config.tls).context("cannot load the TLS certificate")?;
+    let me = tls.identity();
     ensure!(
         me.role == Role::Namenode && me.id == NodeId(config.node),
         "the certificate was issued to {me}, not to this node; check `node` and `tls` in the configuration"
     );
-    Ok(me)
+    Ok(tls)
 }

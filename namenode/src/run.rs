@@ -10,8 +10,8 @@ use anyhow::{Context, bail, ensure};
 use dfs_console::HealthRules;
 use dfs_meta::Event;
 use dfs_metrics::Listener;
-use dfs_proto::{NodeId, Plane, Role};
-use dfs_rpc::{Endpoint, Pool, Tls, duplicates};
+use dfs_proto::Plane;
+use dfs_rpc::{Endpoint, Pool, duplicates};
 use futures::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
@@ -26,8 +26,8 @@ use crate::fail_stop::FailStop;
 use crate::leader::CacheRegistry;
 use crate::namenode::Namenode;
 use crate::process::Process;
-use crate::raft::{Consensus, Links, Options, RaftServer};
-use crate::recover::create_or_open_directory;
+use crate::raft::{Consensus, Links, RaftServer};
+use crate::recover::{create_or_open_directory, own_tls};
 use crate::server::Server;
 use crate::server::groups::Groups;
 use crate::store::StoreError;
@@ -68,12 +68,8 @@ async fn live(
     if vanished_ms > dead_ms && vanished_ms != Timers::default().datanode_vanished_ms {
         warn!(vanished_ms, dead_ms, "datanode_vanished_ms has no effect, because it exceeds datanode_dead_ms");
     }
-    let tls = Tls::load(&config.tls).context("cannot load the TLS certificate")?;
+    let tls = own_tls(&config)?;
     let me = tls.identity();
-    ensure!(
-        me.role == Role::Namenode && me.id == NodeId(config.node),
-        "the certificate was issued to {me}, not to this node; check `node` and `tls` in the configuration"
-    );
     ensure!(
         me.cluster == config.cluster_id()?,
         "the certificate belongs to cluster {}; check `cluster` and `tls` in the configuration",
@@ -176,31 +172,14 @@ async fn build(
     let links = Links::start(endpoint, config.node, configured, tasks);
     let (hints, events) = mpsc::channel(EVENTS);
     let cache_registry = Arc::new(CacheRegistry::default());
-    let options = options(&config, disk);
     let (consensus, raft_server) =
-        Consensus::start(options, &config.data_dir, state.clone(), links, hints, cache_registry.clone(), fail.clone())
-            .await?;
+        Consensus::start(&config, disk, state.clone(), links, hints, cache_registry.clone(), fail.clone()).await?;
     let checker = Endpoint::server(&config.network, endpoint.tls(), (config.listen.ip(), 0).into(), &[])?;
     let process = Arc::new(Process::new(config, checker, fail.clone()));
     let namenode = Namenode::new(process, endpoint.tls().identity().cluster, consensus, state, cache_registry, groups);
     namenode.follow_revocations()?;
     namenode.follow_confirmed_keys()?;
     Ok((Arc::new(namenode), raft_server, events))
-}
-
-fn options(config: &Config, disk: u64) -> Options {
-    Options {
-        node: config.node,
-        cluster: config.cluster.clone(),
-        command_cost: dfs_rpc::memory::Simulated::of(&config.network).command_cost,
-        heartbeat_interval_ms: config.timers.heartbeat_interval_ms,
-        election_timeout_min_ms: config.timers.election_timeout_min_ms,
-        election_timeout_max_ms: config.timers.election_timeout_max_ms,
-        snapshot_log_entries: config.snapshot_log_entries,
-        log_keep_entries: config.log_keep_entries,
-        disk,
-        member: config.member(),
-    }
 }
 
 /// Stops the namenode. Each step stops the users of what the next step takes away.

@@ -21,12 +21,14 @@ const READ_BYTES: usize = 4 << 20;
 /// a leader whose term is lower than one that they have seen.
 const TERMS_PASSED_OVER: u64 = 1 << 32;
 
-/// The members of the group, and the end of its log on this namenode.
+/// What a stopped namenode knows about its group.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Left {
-    pub others: Vec<(u64, Member)>,
+    /// The names or IDs of the other members.
+    pub others: Vec<String>,
+    /// The index of its last log entry.
     pub last_index: u64,
-    /// The time of the last command that was applied.
+    /// The time of the last applied command. The log may have a few later entries.
     pub applied_at: Timestamp,
 }
 
@@ -37,7 +39,9 @@ pub struct Left {
 pub fn look(own: u64, data_dir: &Path) -> Result<Left, StoreError> {
     let (log, state) = open(data_dir)?;
     let seen = Seen::of(&log, &state)?;
-    let others = seen.members.into_iter().filter(|(id, _)| *id != own).collect();
+    let name =
+        |(id, member): (u64, Member)| if member.name.is_empty() { format!("namenode {id}") } else { member.name };
+    let others = seen.members.into_iter().filter(|(id, _)| *id != own).map(name).collect();
     Ok(Left { others, last_index: seen.last.index, applied_at: seen.applied_at })
 }
 

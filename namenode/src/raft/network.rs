@@ -330,43 +330,21 @@ impl RaftNetwork<TypeConfig> for Peer {
 
 /// Answers the other namenodes.
 pub struct RaftServer {
-    raft: Raft,
-    ear: Ear,
-    lease: Lease,
-    disk: Disk,
-    presences: Presences,
-    claims: Arc<Claims>,
-    raft_status: watch::Receiver<RaftStatus>,
+    pub(super) raft: Raft,
+    pub(super) ear: Ear,
+    pub(super) lease: Lease,
+    pub(super) disk: Disk,
+    pub(super) presences: Presences,
+    pub(super) claims: Arc<Claims>,
+    pub(super) raft_status: watch::Receiver<RaftStatus>,
     /// No vote is granted before this time, because a restart has erased this node's last promise to a leader.
-    silent_until: Instant,
+    pub(super) silent_until: Instant,
     /// Only one snapshot is received at a time. The sender of an earlier one may have gone, but its bytes are still on
     /// the disk.
-    receiving: tokio::sync::Mutex<()>,
+    pub(super) receiving: tokio::sync::Mutex<()>,
 }
 
 impl RaftServer {
-    pub(super) fn new(
-        raft: Raft,
-        ear: Ear,
-        lease: Lease,
-        disk: Disk,
-        (presences, claims): (Presences, Arc<Claims>),
-        raft_status: watch::Receiver<RaftStatus>,
-        silent_until: Instant,
-    ) -> RaftServer {
-        RaftServer {
-            raft,
-            ear,
-            lease,
-            disk,
-            presences,
-            claims,
-            raft_status,
-            silent_until,
-            receiving: tokio::sync::Mutex::new(()),
-        }
-    }
-
     async fn answer(&self, connection: &Connection, recv: &mut RecvStream) -> Result<RaftReply, WireError> {
         let peer = connection.peer().id.0;
         let request = tokio::time::timeout(REQUEST_DEADLINE, recv.recv_large::<RaftRequest>())

@@ -1,7 +1,6 @@
 //! `Consensus`, the interface to Raft for the rest of the namenode.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,7 +9,7 @@ use dfs_meta::{Command, Event, Outcome};
 use dfs_proto::{ErrorKind, Timestamp, WireError};
 use dfs_rpc::Moment;
 use openraft::error::{CheckIsLeaderError, ClientWriteError, Fatal, RaftError};
-use openraft::{Config, ServerState, SnapshotPolicy};
+use openraft::{ServerState, SnapshotPolicy};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use tracing::{info, warn};
@@ -23,13 +22,14 @@ use super::elections::{self, Ear, Timeouts};
 use super::handover::Gate;
 use super::lease::Lease;
 use super::links::Links;
-use super::log_store::{Disk, LogStore};
+use super::log_store::LogStore;
 use super::network::{Network, RaftServer};
 use super::presence::{Own, Presences};
 use super::retention::Retention;
 use super::snapshot::Snapshots;
 use super::state_machine::StateMachine;
 use super::types::{Member, Metrics, Raft};
+use crate::config::Config;
 use crate::fail_stop::FailStop;
 use crate::leader::{CacheRegistry, Exports};
 use crate::store::log::LogDb;
@@ -43,27 +43,6 @@ const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(60);
 const SNAPSHOT_RETRY: Duration = Duration::from_secs(2);
 /// How long Raft may take to stop.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
-
-/// The configuration of Raft.
-#[derive(Clone, Debug)]
-pub struct Options {
-    pub node: u64,
-    /// Only shows in logs.
-    pub cluster: String,
-    pub heartbeat_interval_ms: u64,
-    pub election_timeout_min_ms: u64,
-    pub election_timeout_max_ms: u64,
-    /// Entries applied since the last snapshot before the next one is taken.
-    pub snapshot_log_entries: u64,
-    /// Log entries that are kept after a snapshot.
-    pub log_keep_entries: u64,
-    /// The random ID of the data directory.
-    pub disk: u64,
-    /// This node's addresses and name, from its configuration.
-    pub member: Member,
-    /// Zero outside a simulation.
-    pub command_cost: Duration,
-}
 
 /// Why a proposal or a read failed on this node.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -105,7 +84,6 @@ pub struct RaftStatus {
     pub last_log_index: u64,
     pub applied_index: u64,
     pub snapshot_index: u64,
-    pub purged_index: u64,
     pub members: BTreeMap<u64, Member>,
     /// The sets that each need a majority for a decision: one, or two during a membership change.
     pub voters: Vec<BTreeSet<u64>>,
@@ -141,7 +119,6 @@ impl RaftStatus {
             last_log_index: metrics.last_log_index.unwrap_or(0),
             applied_index: metrics.last_applied.map_or(0, |id| id.index),
             snapshot_index: metrics.snapshot.map_or(0, |id| id.index),
-            purged_index: metrics.purged.map_or(0, |id| id.index),
             members: metrics.membership_config.nodes().map(|(id, member)| (*id, member.clone())).collect(),
             voters: metrics.membership_config.membership().get_joint_config().clone(),
             matched: matched.filter_map(|(id, matched)| Some((*id, (*matched)?.index))).collect(),
@@ -169,35 +146,35 @@ pub struct Consensus {
 }
 
 impl Consensus {
-    /// Opens the log in `data_dir`, recovers the applied state, and joins the group. `events` receives hints from
-    /// applied commands. The returned server answers the other namenodes.
+    /// Opens the log, recovers the applied state, and joins the group. `disk_id` is the random ID of the data directory.
+    /// `events` receives hints from applied commands. The returned server answers the other namenodes.
     ///
     /// # Errors
     /// If a store cannot be opened or is damaged. The node must then be rebuilt from its peers.
     pub async fn start(
-        options: Options,
-        data_dir: &Path,
+        config: &Config,
+        disk_id: u64,
         state: Arc<StateStore>,
         links: Links,
         events: mpsc::Sender<Event>,
         cache_registry: Arc<CacheRegistry>,
         fail: FailStop,
     ) -> anyhow::Result<(Consensus, RaftServer)> {
-        let config = config(&options)?;
+        let (raft_config, data_dir) = (raft_config(config)?, &config.data_dir);
         let log = LogDb::open(&data_dir.join("log"))?;
-        let log = LogStore::open(options.node, log, fail.clone())?;
+        let log = LogStore::open(config.node, log, fail.clone())?;
         let clock = Clock::default();
         let snapshots = Snapshots::open(data_dir)?;
         let disk = log.disk();
         let machine =
             StateMachine::new(state.clone(), &log, snapshots, clock.clone(), events, cache_registry, fail.clone())?;
-        let machine = machine.charging(options.command_cost);
+        let machine = machine.charging(dfs_rpc::memory::Simulated::of(&config.network).command_cost);
         let exports = machine.exports();
         let log = log.kept_for(machine.applied());
         let timeouts = Timeouts {
-            heartbeat: Duration::from_millis(options.heartbeat_interval_ms),
-            min: Duration::from_millis(options.election_timeout_min_ms),
-            max: Duration::from_millis(options.election_timeout_max_ms),
+            heartbeat: Duration::from_millis(config.timers.heartbeat_interval_ms),
+            min: Duration::from_millis(config.timers.election_timeout_min_ms),
+            max: Duration::from_millis(config.timers.election_timeout_max_ms),
         };
         let ear = Ear::new(timeouts, Instant::now());
         let lease = Lease::new(timeouts.max);
@@ -205,12 +182,12 @@ impl Consensus {
         let network =
             Network::new(links.clone(), ear.clone(), lease.clone(), gate.clone(), disk.clone(), timeouts.heartbeat);
         let door = network.presences();
-        let raft = Raft::new(options.node, Arc::new(config), network, log.clone(), machine)
+        let raft = Raft::new(config.node, Arc::new(raft_config), network, log.clone(), machine)
             .await
             .context("cannot start Raft from the stored state")?;
-        let own = Own { node: options.node, disk: options.disk, member: options.member.clone() };
+        let own = Own { node: config.node, disk: disk_id, member: config.member() };
         let presences = Presences::new(own, log, state, raft.metrics(), fail.clone())?;
-        let claims = Arc::new(Claims::new(options.node, links.clone(), raft.metrics(), fail.clone()));
+        let claims = Arc::new(Claims::new(config.node, links.clone(), raft.metrics(), fail.clone()));
         // No other code sets it, so this cannot fail.
         let _ = door.set(presences.clone());
         // A node that has never been in a group has made no promise to a leader.
@@ -221,21 +198,14 @@ impl Consensus {
             let raft = trigger.clone();
             async move { raft.trigger().snapshot().await }
         };
-        let mut retention = Retention::new(options.snapshot_log_entries, options.log_keep_entries, data_dir.to_owned());
+        let mut retention = Retention::new(config.snapshot_log_entries, config.log_keep_entries, data_dir.to_owned());
         let (written, peers) = (disk.clone(), presences.clone());
         let is_due = move |raft_status: &RaftStatus| {
             retention.is_snapshot_due(raft_status, written.appended(), |node| peers.said(node).is_some())
         };
         let (raft_status, applied_term) = follow(raft.metrics(), &presences, &ear, is_due, take_snapshot, fail);
-        tokio::spawn(take_part(
-            raft.clone(),
-            presences.clone(),
-            silent_until,
-            ear.clone(),
-            disk.clone(),
-            links.clone(),
-            raft_status.clone(),
-        ));
+        let elections = elections::run(raft.clone(), ear.clone(), disk.clone(), links.clone(), raft_status.clone());
+        tokio::spawn(take_part(presences.clone(), silent_until, elections));
         tokio::spawn(follow_members(links.clone(), raft_status.clone()));
         tokio::spawn(presences.clone().run(links.clone(), claims.clone()));
         let batcher = Batcher::start(raft.clone(), clock.clone(), applied_term);
@@ -259,7 +229,8 @@ impl Consensus {
             raft: raft.clone(),
             ear: ear.clone(),
         };
-        Ok((consensus, RaftServer::new(raft, ear, lease, disk, (presences, claims), raft_status, silent_until)))
+        let receiving = Default::default();
+        Ok((consensus, RaftServer { raft, ear, lease, disk, presences, claims, raft_status, silent_until, receiving }))
     }
 
     /// Stamps a command with the time, replicates and applies it, and returns its outcome. `kept` is dropped when the
@@ -385,18 +356,10 @@ impl Consensus {
 
 /// Delays elections after a start, which openraft would allow at once. The node must not vote for itself while a leader
 /// may rely on its promise from before the restart, or before its peers have recognised it.
-async fn take_part(
-    raft: Raft,
-    presences: Presences,
-    silent_until: Instant,
-    ear: Ear,
-    disk: Disk,
-    links: Links,
-    raft_status: watch::Receiver<RaftStatus>,
-) {
+async fn take_part(presences: Presences, silent_until: Instant, elections: impl Future<Output = ()>) {
     presences.recognised().await;
     tokio::time::sleep_until(silent_until).await;
-    elections::run(raft, ear, disk, links, raft_status).await;
+    elections.await;
 }
 
 /// Keeps the links pointed at the members' current addresses.
@@ -417,12 +380,12 @@ async fn follow_members(links: Links, mut raft_status: watch::Receiver<RaftStatu
     }
 }
 
-fn config(options: &Options) -> anyhow::Result<Config> {
-    let config = Config {
-        cluster_name: options.cluster.clone(),
-        heartbeat_interval: options.heartbeat_interval_ms,
-        election_timeout_min: options.election_timeout_min_ms,
-        election_timeout_max: options.election_timeout_max_ms,
+fn raft_config(config: &Config) -> anyhow::Result<openraft::Config> {
+    let raft = openraft::Config {
+        cluster_name: config.cluster.clone(),
+        heartbeat_interval: config.timers.heartbeat_interval_ms,
+        election_timeout_min: config.timers.election_timeout_min_ms,
+        election_timeout_max: config.timers.election_timeout_max_ms,
         // Until `allow_elections`.
         enable_elect: false,
         // openraft passes this on only as a hint. A transfer is limited by its progress instead.
@@ -431,11 +394,11 @@ fn config(options: &Options) -> anyhow::Result<Config> {
         max_payload_entries: 1024,
         // `follow` triggers them.
         snapshot_policy: SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: options.log_keep_entries,
-        purge_batch_size: 1024.min(options.snapshot_log_entries),
-        ..Config::default()
+        max_in_snapshot_log_to_keep: config.log_keep_entries,
+        purge_batch_size: 1024.min(config.snapshot_log_entries),
+        ..openraft::Config::default()
     };
-    config.validate().context("invalid Raft settings")
+    raft.validate().context("invalid Raft settings")
 }
 
 /// Derives the Raft status and the last applied term from openraft's metrics, and takes a snapshot when one is due.
