@@ -54,21 +54,14 @@ async fn run(raft: Raft, mut queue: mpsc::Receiver<Waiting>) {
 }
 
 async fn prove(raft: &Raft) -> Result<(), ProposeError> {
+    let lagging = |_| ProposeError::Unavailable("the leader has not yet applied all committed log entries".into());
     let mut last = ProposeError::Unavailable("no quorum".into());
     for _ in 0..ROUNDS {
-        match tokio::time::timeout(APPLY_DEADLINE, raft.ensure_linearizable()).await {
-            Ok(Ok(_)) => return Ok(()),
-            Ok(Err(error)) => {
-                last = read_error(error);
-                if matches!(last, ProposeError::NotLeader { .. }) {
-                    return Err(last);
-                }
-            }
-            Err(_) => {
-                return Err(ProposeError::Unavailable(
-                    "the leader has not yet applied all committed log entries".into(),
-                ));
-            }
+        let proof = tokio::time::timeout(APPLY_DEADLINE, raft.ensure_linearizable()).await.map_err(lagging)?;
+        match proof.map_err(read_error) {
+            Ok(_) => return Ok(()),
+            Err(error @ ProposeError::NotLeader { .. }) => return Err(error),
+            Err(error) => last = error,
         }
     }
     Err(last)

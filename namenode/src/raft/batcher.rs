@@ -4,7 +4,6 @@
 //! second. One task drains the queue into one entry, waits until that is applied, and gives each proposer its outcome.
 //! It never waits for more proposals to arrive.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -131,41 +130,26 @@ where
     W: Fn(Batch) -> F,
     F: Future<Output = Result<Vec<Outcome>, ProposeError>>,
 {
-    // Encoded commands that did not fit into the previous entry.
-    let mut waiting = VecDeque::new();
+    // The next encoded command. One that does not fit into an entry stays here, and begins the following one.
+    let mut next = None;
     loop {
-        if waiting.is_empty() {
-            match proposals.recv().await {
-                Some(first) => waiting.extend(stamp(first, &clock)),
-                None => return,
-            }
+        while next.is_none() {
+            let Some(first) = proposals.recv().await else { return };
+            next = stamp(first, &clock);
         }
         let (mut commands, mut answers, mut bytes) = (Vec::new(), Vec::new(), 0);
-        loop {
-            match waiting.pop_front() {
-                Some((command, answer)) if commands.is_empty() || bytes + command.len() <= BYTES_MAX => {
-                    bytes += command.len();
-                    commands.push(command);
-                    answers.push(answer);
-                }
-                Some(too_much) => {
-                    waiting.push_front(too_much);
-                    break;
-                }
-                None => {}
+        while let Some((command, answer)) =
+            next.take_if(|(command, _)| commands.is_empty() || bytes + command.len() <= BYTES_MAX)
+        {
+            bytes += command.len();
+            commands.push(command);
+            answers.push(answer);
+            while next.is_none()
+                && commands.len() < COMMANDS_MAX
+                && let Ok(proposal) = proposals.try_recv()
+            {
+                next = stamp(proposal, &clock);
             }
-            if commands.len() >= COMMANDS_MAX {
-                break;
-            }
-            if waiting.is_empty() {
-                match proposals.try_recv() {
-                    Ok(next) => waiting.extend(stamp(next, &clock)),
-                    Err(_) => break,
-                }
-            }
-        }
-        if commands.is_empty() {
-            continue;
         }
         deliver(write(Batch::new(&commands)).await, answers);
     }

@@ -130,13 +130,10 @@ impl Recent {
 
     fn synced(&mut self, index: u64) {
         self.synced = self.synced.max(index);
-        while self.bytes > RECENT_BYTES_MAX {
-            match self.entries.first_key_value() {
-                Some((first, _)) if *first <= self.synced => {
-                    self.bytes -= self.entries.pop_first().map_or(0, |(_, (_, size))| size);
-                }
-                _ => break,
-            }
+        while self.bytes > RECENT_BYTES_MAX
+            && let Some(oldest) = self.entries.first_entry().filter(|oldest| *oldest.key() <= self.synced)
+        {
+            self.bytes -= oldest.remove().1;
         }
     }
 

@@ -490,7 +490,7 @@ impl Presences {
             let asked = links.nodes().into_iter().filter(|id| recognised || !opinions.contains_key(id));
             let answers = futures::future::join_all(asked.map(|id| self.exchange(&links, id))).await;
             opinions.extend(answers.into_iter().flatten());
-            if self.check_refusals(&links, started) && !recognised && self.start(&links, &opinions, started).is_some() {
+            if self.check_refusals(&links, started) && !recognised && self.may_start(&links, &opinions, started) {
                 // These peers may have been down at the first claim.
                 if !claims.claim(opinions.keys().copied().collect()).await {
                     return;
@@ -517,8 +517,8 @@ impl Presences {
         futures::future::join_all(links.nodes().into_iter().map(|id| self.exchange(links, id))).await;
     }
 
-    /// `Some` if this node may take part from now on.
-    fn start(&self, links: &Links, opinions: &BTreeMap<u64, Opinion>, started: Instant) -> Option<()> {
+    /// Whether this node may take part from now on.
+    fn may_start(&self, links: &Links, opinions: &BTreeMap<u64, Opinion>, started: Instant) -> bool {
         let metrics = self.0.metrics.borrow().clone();
         let membership = metrics.membership_config.membership();
         let mut others: BTreeSet<u64> = links.nodes().into_iter().collect();
@@ -532,7 +532,7 @@ impl Presences {
             opinions,
             waited: started.elapsed(),
         };
-        start.is_over().then_some(())
+        start.is_over()
     }
 
     async fn exchange(&self, links: &Links, peer: u64) -> Option<(u64, Opinion)> {
