@@ -3,21 +3,14 @@
 //! Any task can set the latch, and nothing resets it.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::Arc;
 
 use tokio::sync::watch;
 
 /// Set by the first task that meets a failed write, a failed sync or a damaged row. A node that continued could
 /// acknowledge data that it has not stored, because a second fsync may succeed without writing what the first one lost.
 /// The first failure is therefore final, and `run` ends with its reason.
-#[derive(Clone, Debug)]
-pub struct FailStop(Arc<watch::Sender<Option<String>>>);
-
-impl Default for FailStop {
-    fn default() -> Self {
-        FailStop(Arc::new(watch::channel(None).0))
-    }
-}
+#[derive(Clone, Debug, Default)]
+pub struct FailStop(watch::Sender<Option<String>>);
 
 impl FailStop {
     /// Latches the first reason; later ones are only logged.
@@ -47,16 +40,8 @@ impl FailStop {
 
     /// Waits for a failure, and returns its reason.
     pub async fn failed(&self) -> String {
-        let mut receiver = self.0.subscribe();
-        loop {
-            if let Some(reason) = receiver.borrow_and_update().clone() {
-                return reason;
-            }
-            if receiver.changed().await.is_err() {
-                // The sender lives in `self`, so it cannot have been dropped.
-                std::future::pending::<()>().await;
-            }
-        }
+        self.0.subscribe().wait_for(Option::is_some).await.expect("the sender lives in `self`");
+        self.reason().expect("nothing resets the latch")
     }
 }
 

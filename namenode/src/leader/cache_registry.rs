@@ -634,10 +634,7 @@ impl CacheRegistry {
                 // Made under the lock, so it sees every later `notify_waiters`.
                 (self.progress_of(debt.session).notified(), debt.until)
             };
-            tokio::select! {
-                () = progress => {}
-                () = tokio::time::sleep(until.since(now)) => {}
-            }
+            let _ = tokio::time::timeout(until.since(now), progress).await;
         }
     }
 }

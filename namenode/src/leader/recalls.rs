@@ -126,10 +126,8 @@ impl<'a> Recall<'a> {
         &mut self,
         in_the_way: impl FnOnce(&dyn View) -> Result<Vec<(InodeId, SessionId)>, Fault>,
     ) -> Result<bool, WireError> {
-        let progress = self.namenode.recalls.progress.notified();
-        tokio::pin!(progress);
         // No notification is missed from here on.
-        progress.as_mut().enable();
+        let progress = self.namenode.recalls.progress.notified();
         let delegated = self.namenode.read(in_the_way)?;
         if delegated.is_empty() {
             return Ok(true);
@@ -154,10 +152,7 @@ impl<'a> Recall<'a> {
             return Err(WireError::new(ErrorKind::Timeout, message));
         }
         recall_all(self.namenode, delegated);
-        tokio::select! {
-            () = progress => {}
-            () = tokio::time::sleep(ASK_AGAIN) => {}
-        }
+        let _ = tokio::time::timeout(ASK_AGAIN, progress).await;
         Ok(false)
     }
 }

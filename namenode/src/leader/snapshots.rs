@@ -7,7 +7,7 @@ use std::time::Duration;
 use dfs_proto::msg::junctions::SPANNING_FLUSHES;
 use dfs_proto::{SessionId, WireError};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, Semaphore, SemaphorePermit};
+use tokio::sync::{MutexGuard, Notify};
 use tokio::time::Instant;
 
 use super::CacheRegistry;
@@ -18,9 +18,10 @@ const STORE: Duration = Duration::from_secs(10);
 /// The interval at which the leader tries again to ask a client that it could not reach.
 const ASK_AGAIN: Duration = Duration::from_millis(100);
 
+#[derive(Default)]
 pub struct Snapshots {
     /// Admits one snapshot at a time.
-    turn: Semaphore,
+    turn: tokio::sync::Mutex<()>,
     /// No journal may begin.
     taking: AtomicBool,
     /// The snapshot or backup covers several metadata groups, so no session journal may begin either.
@@ -30,37 +31,26 @@ pub struct Snapshots {
     progress: Notify,
 }
 
-impl Default for Snapshots {
-    fn default() -> Snapshots {
-        Snapshots {
-            turn: Semaphore::new(1),
-            taking: AtomicBool::new(false),
-            spans_groups: AtomicBool::new(false),
-            asked: Mutex::default(),
-            progress: Notify::new(),
-        }
-    }
-}
-
 /// A guard for a snapshot in progress. No journal begins until it is dropped.
 pub struct Taking<'a> {
     snapshots: &'a Snapshots,
-    _turn: SemaphorePermit<'a>,
+    _turn: MutexGuard<'a, ()>,
 }
 
 impl Snapshots {
     /// `None` while another one is being taken.
     pub fn begin(&self) -> Option<Taking<'_>> {
-        let turn = self.turn.try_acquire().ok()?;
-        self.taking.store(true, Ordering::Release);
-        Some(Taking { snapshots: self, _turn: turn })
+        self.turn.try_lock().ok().map(|turn| self.take(turn))
     }
 
     /// As `begin`, but waits for the current one, and goes before all requests that arrive meanwhile.
-    pub async fn begin_next(&self) -> Option<Taking<'_>> {
-        let turn = self.turn.acquire().await.ok()?;
+    pub async fn begin_next(&self) -> Taking<'_> {
+        self.take(self.turn.lock().await)
+    }
+
+    fn take<'a>(&'a self, turn: MutexGuard<'a, ()>) -> Taking<'a> {
         self.taking.store(true, Ordering::Release);
-        Some(Taking { snapshots: self, _turn: turn })
+        Taking { snapshots: self, _turn: turn }
     }
 
     pub fn spans_groups(&self) -> bool {
@@ -99,8 +89,6 @@ impl Taking<'_> {
         let is_unconfirmed = |session: &SessionId| !self.snapshots.asked.lock().1.contains(session);
         loop {
             let progress = self.snapshots.progress.notified();
-            tokio::pin!(progress);
-            progress.as_mut().enable();
             cache_registry.ask_to_flush(number, &mut streams);
             let mut awaited = clients()?;
             awaited.retain(|session, is_required| {
@@ -109,10 +97,7 @@ impl Taking<'_> {
             if awaited.is_empty() || Instant::now() >= until {
                 return Ok(awaited.into_keys().collect());
             }
-            tokio::select! {
-                () = progress => {}
-                () = tokio::time::sleep(ASK_AGAIN) => {}
-            }
+            let _ = tokio::time::timeout(ASK_AGAIN, progress).await;
         }
     }
 }

@@ -49,7 +49,7 @@ pub struct Timeouts {
 pub struct Ear {
     heard: Arc<Mutex<Heard>>,
     /// Set once: a leader has been heard since this node was started.
-    any: Arc<watch::Sender<bool>>,
+    any: watch::Sender<bool>,
     /// Shared by the appends that Raft is handling, exclusive while an election is triggered.
     turn: Arc<RwLock<()>>,
 }
@@ -69,8 +69,7 @@ struct Heard {
 impl Ear {
     pub fn new(timeouts: Timeouts, now: Instant) -> Ear {
         let heard = Heard { timeouts, election_at: now, promised_until: now, appended: None, has_lost_leader: false };
-        let ear =
-            Ear { heard: Arc::new(Mutex::new(heard)), any: Arc::new(watch::channel(false).0), turn: Arc::default() };
+        let ear = Ear { heard: Arc::new(Mutex::new(heard)), any: watch::Sender::new(false), turn: Arc::default() };
         ear.put_off(now);
         ear
     }

@@ -70,18 +70,14 @@ impl Durable {
 }
 
 /// Tracks what is on the disk. Cheap to clone.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Disk {
-    durable: Arc<watch::Sender<Durable>>,
+    durable: watch::Sender<Durable>,
     busy: Busy,
     appended: Arc<AtomicU64>,
 }
 
 impl Disk {
-    fn new(busy: Busy) -> Disk {
-        Disk { durable: Arc::new(watch::channel(Durable::default()).0), busy, appended: Arc::default() }
-    }
-
     pub fn now(&self) -> Durable {
         *self.durable.borrow()
     }
@@ -99,14 +95,7 @@ impl Disk {
     /// Waits until the entries up to `last` that Raft counted early are synced. Never returns if the write fails.
     pub async fn has(&self, last: LogId) {
         let certain = |durable: &Durable| durable.certain(Some(last)) == Some(last);
-        if self.durable.subscribe().wait_for(certain).await.is_err() {
-            // The sender lives in `self`.
-            std::future::pending::<()>().await;
-        }
-    }
-
-    fn change(&self, change: impl FnOnce(&mut Durable)) {
-        self.durable.send_modify(change);
+        self.durable.subscribe().wait_for(certain).await.expect("the sender lives in `self`");
     }
 }
 
@@ -173,13 +162,14 @@ impl LogStore {
     pub fn open(me: u64, log: LogDb, fail: FailStop) -> Result<LogStore, StoreError> {
         let log = Arc::new(log);
         let writer = LogWriter::start(log.clone(), fail)?;
-        let (recent, disk, committed) = (Arc::default(), Disk::new(writer.busy()), Arc::default());
+        let (recent, committed) = Default::default();
+        let disk = Disk { busy: writer.busy(), ..Disk::default() };
         let store = LogStore { me, log, writer, recent, disk, committed, applied: None };
         let damaged = |error: StorageError| StoreError::Damaged(format!("cannot read the Raft log: {error}"));
         store.check_whole()?;
         let vote = store.read_mark(Mark::Vote).map_err(damaged)?;
         let last = store.last_log_id().map_err(damaged)?;
-        store.disk.change(|durable| *durable = Durable { vote, last, ahead: None });
+        store.disk.durable.send_modify(|durable| *durable = Durable { vote, last, ahead: None });
         Ok(store)
     }
 
@@ -220,7 +210,7 @@ impl LogStore {
         let mark = LogChange::Mark(Mark::Purged, encode(&last)?);
         self.writer.write(vec![LogChange::Purge { to: last.index }, mark]).await.map_err(write_logs)?;
         self.recent.lock().purge(last.index);
-        self.disk.change(|durable| durable.last = durable.last.max(Some(last)));
+        self.disk.durable.send_modify(|durable| durable.last = durable.last.max(Some(last)));
         Ok(())
     }
 
@@ -344,7 +334,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let mark = LogChange::Mark(Mark::Vote, encode(vote)?);
         let written = self.writer.write(vec![mark]).await;
         written.map_err(|e| StorageIOError::write_vote(AnyError::error(e)))?;
-        self.disk.change(|durable| durable.vote = Some(*vote));
+        self.disk.durable.send_modify(|durable| durable.vote = Some(*vote));
         Ok(())
     }
 
@@ -399,13 +389,13 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         // `Durable::certain`.
         let (now, later) = if leads { (Some(callback), None) } else { (None, Some(callback)) };
         if leads {
-            self.disk.change(|durable| durable.ahead = last);
+            self.disk.durable.send_modify(|durable| durable.ahead = last);
         }
         let (recent, disk) = (self.recent.clone(), self.disk.clone());
         let done = move |result: Result<(), String>| {
             if let (Ok(()), Some(last)) = (&result, last) {
                 recent.lock().synced(last.index);
-                disk.change(|durable| durable.arrived(last));
+                disk.durable.send_modify(|durable| durable.arrived(last));
             }
             if let Some(callback) = later {
                 callback.log_io_completed(result.map_err(std::io::Error::other));
@@ -427,7 +417,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.recent.lock().truncate(log_id.index);
         self.writer.write(vec![LogChange::Truncate { from: log_id.index }]).await.map_err(write_logs)?;
         let last = self.last_log_id()?;
-        self.disk.change(|durable| (durable.last, durable.ahead) = (last, None));
+        self.disk.durable.send_modify(|durable| (durable.last, durable.ahead) = (last, None));
         Ok(())
     }
 

@@ -243,11 +243,7 @@ impl Presences {
 
     /// Waits until this node is recognised.
     pub async fn recognised(&self) {
-        let mut recognised = self.0.recognised.subscribe();
-        if recognised.wait_for(|recognised| *recognised).await.is_err() {
-            // The sender lives in `self`.
-            std::future::pending::<()>().await;
-        }
+        self.0.recognised.subscribe().wait_for(|recognised| *recognised).await.expect("the sender lives in `self`");
     }
 
     /// Another node's recent presence.

@@ -1,6 +1,5 @@
 //! Waits for an advisory lock. Taking the lock is an ordinary mutation.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,9 +42,8 @@ pub async fn wait(
     waits.join(inode, holder, claim, detect_deadlock, Instant::now())?;
     // This request outlives a wait that its client has cancelled, and must not put the claim back into the queue.
     while let Some(changed) = waits.renew(inode, holder, &claim, Instant::now()) {
-        let mut changed = pin!(changed.notified());
         // Register first, so that no notification is missed between the check and the wait.
-        changed.as_mut().enable();
+        let changed = changed.notified();
         let touched = Touched { locks: vec![inode], ..Touched::default() };
         let delegated = namenode.read(|view| delegated::in_the_way(view, session, &touched))?;
         let mut recheck = leader::RENEWAL;

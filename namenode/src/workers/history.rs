@@ -110,7 +110,7 @@ async fn take(
     command: impl Fn(Flush) -> Command + Copy,
 ) -> Result<(), WireError> {
     snapshots::would_take(namenode, command).await?;
-    snapshots::take_one(namenode, namenode.snapshots.begin_next().await, (directory, name), command).await
+    snapshots::take_one(namenode, Some(namenode.snapshots.begin_next().await), (directory, name), command).await
 }
 
 /// Skips a directory that needs one of the groups that this pass has found `silent`.

@@ -90,7 +90,7 @@ async fn flush(namenode: &Arc<Namenode>, id: TransactionId) -> Result<u32, WireE
     let guard = end.clone().drop_guard();
     tokio::spawn(async move {
         let keep_flushed = async {
-            let Some(taking) = me.snapshots.begin_next().await else { return };
+            let taking = me.snapshots.begin_next().await;
             let _ = reply.send(instant::flush(&me, &taking).await);
             // A namenode that stops must not wait for this task.
             while me.leading() == Ok(term) {
