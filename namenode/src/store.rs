@@ -24,6 +24,9 @@ pub mod state;
 pub mod tuning;
 mod wal;
 
+/// Receives the key and the value of each row of a scan, and returns whether the scan goes on.
+pub type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
+
 /// RocksDB or the file system failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {

@@ -10,10 +10,10 @@ use std::os::unix::fs::FileExt;
 use anyhow::{Context, ensure};
 use dfs_meta::{Fault, Table, View};
 
+use crate::store::Visit;
+
 /// A lookup reads one block. The index takes about 0.5% of the rows' size.
 const BLOCK_BYTES: usize = if cfg!(test) { 32 } else { 16 << 10 };
-
-type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
 
 pub struct RowFile {
     file: File,

@@ -11,6 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tracing::info;
 
 use crate::namenode::Namenode;
+use crate::store::Visit;
 
 /// A scan that reads no row for this long has failed. A working disk returns thousands in each second.
 const STALL: Duration = Duration::from_secs(600);
@@ -108,8 +109,6 @@ struct Tracked<'a> {
     view: &'a dyn View,
     progress: &'a Progress,
 }
-
-type Visit<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> bool;
 
 impl View for Tracked<'_> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, Fault> {

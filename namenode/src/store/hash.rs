@@ -34,8 +34,7 @@ impl StateHash {
             self.0.iter_mut().zip(row).for_each(|(lane, part)| *lane = lane.wrapping_sub(part));
         }
         if let Some(value) = after {
-            let row = lanes(table, key, value);
-            self.0.iter_mut().zip(row).for_each(|(lane, part)| *lane = lane.wrapping_add(part));
+            self.include(StateHash(lanes(table, key, value)));
         }
     }
 

@@ -123,13 +123,9 @@ impl LogDb {
         let mut read = ReadOptions::default();
         read.set_iterate_lower_bound(vec![ENTRY]);
         read.set_iterate_upper_bound(ENTRIES_END);
-        match self.db.iterator_opt(IteratorMode::End, read).next() {
-            None => Ok(None),
-            Some(row) => {
-                let (key, value) = row.map_err(db("cannot read the Raft log"))?;
-                Ok(Some((index_of(&key)?, value.into_vec())))
-            }
-        }
+        let Some(row) = self.db.iterator_opt(IteratorMode::End, read).next() else { return Ok(None) };
+        let (key, value) = row.map_err(db("cannot read the Raft log"))?;
+        Ok(Some((index_of(&key)?, value.into_vec())))
     }
 }
 

@@ -34,7 +34,7 @@ use rocksdb::{
 use super::files::{Folder, clone_database, remove_dir, sync_dir, write_durably};
 use super::hash::StateHash;
 use super::tuning::{Resources, Tuning};
-use super::{StoreError, db, io, options};
+use super::{StoreError, Visit, db, io, options};
 use feed::Feed;
 pub use feed::Roster;
 use generations::{live_number, numbers, path_of, set_live, unused_number};
@@ -141,16 +141,22 @@ impl Generation {
         self.find(table).ok_or_else(|| StoreError::Damaged(format!("the metadata store has no table {}", table.name())))
     }
 
+    fn view(&self) -> SnapshotView<'_> {
+        SnapshotView { generation: self, snapshot: self.db.snapshot() }
+    }
+
+    /// Reads a row of `Table::Meta`.
+    fn meta(&self, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+        self.db.get_cf(&self.table(Table::Meta)?, key).map_err(db("cannot read the metadata store"))
+    }
+
+    fn put_meta(&self, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+        self.db.put_cf(&self.table(Table::Meta)?, key, value).map_err(db("cannot write the metadata store"))
+    }
+
     fn version(&self) -> Result<Option<u32>, StoreError> {
-        let Some(bytes) =
-            self.db.get_cf(&self.table(Table::Meta)?, VERSION_KEY).map_err(db("cannot read the metadata store"))?
-        else {
-            return Ok(None);
-        };
-        match <[u8; 4]>::try_from(&bytes[..]) {
-            Ok(bytes) => Ok(Some(u32::from_le_bytes(bytes))),
-            Err(_) => Err(StoreError::Damaged("cannot read the format version of the metadata store".into())),
-        }
+        let damaged = |_| StoreError::Damaged("cannot read the format version of the metadata store".into());
+        self.meta(VERSION_KEY)?.map(|bytes| bytes.try_into().map(u32::from_le_bytes).map_err(damaged)).transpose()
     }
 
     /// Refuses rows written by a newer program. Marks a new or very old database with `LOWEST_VERSION`, so that programs
@@ -164,26 +170,19 @@ impl Generation {
             }
             Some(LOWEST_VERSION..) => Ok(()),
             // Older rows are read as they are: see `STATE_VERSION`.
-            _ => self
-                .db
-                .put_cf(&self.table(Table::Meta)?, VERSION_KEY, LOWEST_VERSION.to_le_bytes())
-                .map_err(db("cannot write the metadata store")),
+            _ => self.put_meta(VERSION_KEY, &LOWEST_VERSION.to_le_bytes()),
         }
     }
 
     /// Reads the stored hashes. For an old state that has none, computes the hash once.
     fn read_hashes(&self) -> Result<Hashes, StoreError> {
-        let meta = &self.table(Table::Meta)?;
-        let read = |key| self.db.get_cf(meta, key).map_err(db("cannot read the metadata store"));
         let damaged = |error: CodecError| StoreError::Damaged(format!("cannot decode the state hash: {error}"));
-        let checks = read(CHECKS_KEY)?.map(|bytes| codec::decode(&bytes)).transpose().map_err(damaged)?;
-        let now = match read(HASH_KEY)? {
+        let checks = self.meta(CHECKS_KEY)?.map(|bytes| codec::decode(&bytes)).transpose().map_err(damaged)?;
+        let now = match self.meta(HASH_KEY)? {
             Some(bytes) => codec::decode(&bytes).map_err(damaged)?,
             None => {
-                let view = SnapshotView { generation: self, snapshot: self.db.snapshot() };
-                let hash = StateHash::of(&view).map_err(|fault| StoreError::Damaged(fault.0))?;
-                let bytes = codec::encode(&hash).map_err(damaged)?;
-                self.db.put_cf(meta, HASH_KEY, bytes).map_err(db("cannot write the metadata store"))?;
+                let hash = StateHash::of(&self.view()).map_err(|fault| StoreError::Damaged(fault.0))?;
+                self.put_meta(HASH_KEY, &codec::encode(&hash).map_err(damaged)?)?;
                 hash
             }
         };
@@ -214,10 +213,6 @@ impl Generation {
         }
         let space = rustix::fs::statvfs(dir).map_err(|error| io(dir)(error.into()))?;
         Ok(space.f_bavail.saturating_mul(space.f_frsize) >= needed)
-    }
-
-    fn mark(&self) -> Result<Option<Vec<u8>>, StoreError> {
-        self.db.get_cf(&self.table(Table::Meta)?, MARK_KEY).map_err(db("cannot read the metadata store"))
     }
 }
 
@@ -259,9 +254,7 @@ impl StateStore {
 
     /// Runs `read` on a consistent view of the current rows. Entries that are applied meanwhile do not show.
     pub fn read<T>(&self, read: impl FnOnce(&dyn View) -> T) -> T {
-        let generation = self.current();
-        let snapshot = generation.db.snapshot();
-        read(&SnapshotView { generation: &generation, snapshot })
+        read(&self.current().view())
     }
 
     /// The newest rows, for the writer. No other write may run meanwhile.
@@ -293,7 +286,7 @@ impl StateStore {
 
     /// The mark that was written last; `None` in a new state.
     pub fn mark(&self) -> Result<Option<Vec<u8>>, StoreError> {
-        self.current().mark()
+        self.current().meta(MARK_KEY)
     }
 
     /// Makes all writes so far durable.
@@ -350,7 +343,7 @@ pub fn mark_and_hash(view: &dyn View) -> Result<(Option<Vec<u8>>, StateHash), Fa
 pub fn mark_of_checkpoint(path: &Path) -> Result<Option<Vec<u8>>, StoreError> {
     let checkpoint = Generation::open_read_only(path)?;
     match checkpoint.version()? {
-        Some(version) if version <= STATE_VERSION => checkpoint.mark(),
+        Some(version) if version <= STATE_VERSION => checkpoint.meta(MARK_KEY),
         _ => Err(StoreError::Damaged(
             "the Raft snapshot's format version is missing or newer than this program supports".into(),
         )),
@@ -372,13 +365,7 @@ impl View for SnapshotView<'_> {
         self.snapshot.get_cf(&table, key).map_err(fault)
     }
 
-    fn scan(
-        &self,
-        table: Table,
-        start: &[u8],
-        end: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), Fault> {
+    fn scan(&self, table: Table, start: &[u8], end: &[u8], visit: Visit<'_>) -> Result<(), Fault> {
         if start >= end {
             return Ok(());
         }
@@ -387,13 +374,7 @@ impl View for SnapshotView<'_> {
         visit_rows(self.snapshot.iterator_cf_opt(&table, up_to(end), mode), visit)
     }
 
-    fn scan_back(
-        &self,
-        table: Table,
-        start: &[u8],
-        end: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), Fault> {
+    fn scan_back(&self, table: Table, start: &[u8], end: &[u8], visit: Visit<'_>) -> Result<(), Fault> {
         if start >= end {
             return Ok(());
         }
@@ -416,7 +397,7 @@ fn between(start: &[u8], end: &[u8]) -> ReadOptions {
 
 type Row = Result<(Box<[u8]>, Box<[u8]>), rocksdb::Error>;
 
-fn visit_rows(rows: impl Iterator<Item = Row>, visit: &mut dyn FnMut(&[u8], &[u8]) -> bool) -> Result<(), Fault> {
+fn visit_rows(rows: impl Iterator<Item = Row>, visit: Visit<'_>) -> Result<(), Fault> {
     for row in rows {
         let (key, value) = row.map_err(fault)?;
         if !visit(&key, &value) {

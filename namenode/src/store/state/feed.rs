@@ -12,7 +12,7 @@ use dfs_proto::NodeId;
 use dfs_proto::msg::admin::AdminState;
 use parking_lot::Mutex;
 
-use super::{SnapshotView, StateStore};
+use super::StateStore;
 
 /// The registered datanodes.
 #[derive(Debug)]
@@ -59,9 +59,9 @@ impl StateStore {
     pub fn read_with_changes<T>(&self, read: impl FnOnce(&dyn View, Option<Changes>) -> T) -> T {
         let generation = self.current();
         let mut feed = generation.feed.changes.lock();
-        let (snapshot, changes) = (generation.db.snapshot(), feed.replace(Changes::default()));
+        let (view, changes) = (generation.view(), feed.replace(Changes::default()));
         drop(feed);
-        read(&SnapshotView { generation: &generation, snapshot }, changes)
+        read(&view, changes)
     }
 
     pub fn roster(&self) -> Result<Arc<Roster>, Fault> {
@@ -70,7 +70,7 @@ impl StateStore {
         if let Some(roster) = &cache.roster {
             return Ok(roster.clone());
         }
-        let view = SnapshotView { generation: &generation, snapshot: generation.db.snapshot() };
+        let view = generation.view();
         let addrs: BTreeMap<_, _> = rows::datanodes(&view)?.into_iter().map(|(node, row)| (node, row.addr)).collect();
         let roster = Roster { ids: addrs.keys().copied().collect(), addrs, admin_states: rows::admin_states(&view)? };
         Ok(cache.roster.insert(Arc::new(roster)).clone())
@@ -83,7 +83,7 @@ impl StateStore {
         if let Some(digests) = cache.digests.get(&node) {
             return Ok(digests.clone());
         }
-        let view = SnapshotView { generation: &generation, snapshot: generation.db.snapshot() };
+        let view = generation.view();
         let digests = rows::node_digests(&view, node)?;
         cache.digests.insert(node, digests.clone());
         Ok(digests)

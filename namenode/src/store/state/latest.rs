@@ -13,7 +13,7 @@ use rocksdb::{BoundColumnFamily, Direction, IteratorMode, ReadOptions, WriteBatc
 
 use super::{CHECKS_KEY, CHECKS_MAX, Generation, HASH_KEY, MARK_KEY, VERSION_KEY, between, fault, up_to, visit_rows};
 use crate::store::hash::StateHash;
-use crate::store::{StoreError, db};
+use crate::store::{StoreError, Visit, db};
 
 /// A command reads the tables of many features that may be unused. After this many reads of a table, it pays to check
 /// whether the table is empty.
@@ -139,13 +139,7 @@ impl View for Latest {
         Ok(row)
     }
 
-    fn scan(
-        &self,
-        table: Table,
-        start: &[u8],
-        end: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), Fault> {
+    fn scan(&self, table: Table, start: &[u8], end: &[u8], visit: Visit<'_>) -> Result<(), Fault> {
         if start >= end {
             return Ok(());
         }
@@ -154,13 +148,7 @@ impl View for Latest {
         visit_rows(self.generation.db.iterator_cf_opt(&table, up_to(end), mode), visit)
     }
 
-    fn scan_back(
-        &self,
-        table: Table,
-        start: &[u8],
-        end: &[u8],
-        visit: &mut dyn FnMut(&[u8], &[u8]) -> bool,
-    ) -> Result<(), Fault> {
+    fn scan_back(&self, table: Table, start: &[u8], end: &[u8], visit: Visit<'_>) -> Result<(), Fault> {
         if start >= end {
             return Ok(());
         }
