@@ -242,12 +242,16 @@ impl Table {
         Notices(ready)
     }
 
+    /// The session's stream, unless a newer one has replaced it.
+    fn stream(&mut self, session: SessionId, number: u64) -> Option<&mut CacheStream> {
+        self.cache_streams.get_mut(&session).filter(|current| current.number == number)
+    }
+
     /// A session whose queue is full loses its stream.
     fn send(&mut self, notices: Notices) {
         for (stream, session, cache_stream, invalidation) in notices.0 {
             if stream.try_send(invalidation).is_err()
-                && let Some(current) =
-                    self.cache_streams.get_mut(&session).filter(|current| current.number == cache_stream)
+                && let Some(current) = self.stream(session, cache_stream)
             {
                 current.invalidations = None;
             }
@@ -280,14 +284,8 @@ impl Table {
     /// Removes the sessions that have lost their stream and whose cache lease has expired since.
     fn remove_silent(&mut self, now: Moment) {
         let silent =
-            |cache_stream: &CacheStream| cache_stream.invalidations.is_none() && now >= cache_stream.valid_until;
-        let gone: Vec<_> = self
-            .cache_streams
-            .iter()
-            .filter(|(_, cache_stream)| silent(cache_stream))
-            .map(|(session, _)| *session)
-            .collect();
-        gone.into_iter().for_each(|session| self.remove(session));
+            self.cache_streams.extract_if(|_, stream| stream.invalidations.is_none() && now >= stream.valid_until);
+        silent.for_each(|(session, _)| self.registered.remove(session));
     }
 
     /// Whether `asker` may watch `wanted` more inodes. If the table is full, removes sessions whose cache lease has
@@ -365,18 +363,14 @@ impl CacheRegistry {
 
     /// Records that the stream is broken. The session's cache counts until its lease expires.
     pub fn end(&self, session: SessionId, cache_stream: u64) {
-        if let Some(current) =
-            self.table.lock().cache_streams.get_mut(&session).filter(|current| current.number == cache_stream)
-        {
+        if let Some(current) = self.table.lock().stream(session, cache_stream) {
             current.invalidations = None;
         }
     }
 
     /// Records that the session has applied all invalidations up to this number.
     pub fn done(&self, session: SessionId, cache_stream: u64, number: u64) {
-        if let Some(current) =
-            self.table.lock().cache_streams.get_mut(&session).filter(|current| current.number == cache_stream)
-        {
+        if let Some(current) = self.table.lock().stream(session, cache_stream) {
             current.heard = Moment::now();
             current.done = current.done.max(number.min(current.sent));
             if number == 0 {
@@ -420,7 +414,7 @@ impl CacheRegistry {
                 && !table.registered.get(session, *inode).has(Aspects::CONTENTS)
         });
         let changing = inodes.iter().any(|inode| table.writing.contains(inode) || !table.owed(*inode, now).is_empty());
-        let current = table.cache_streams.get(&session).filter(|current| current.number == cache_stream)?;
+        let current = table.stream(session, cache_stream)?;
         // A session that owes an acknowledgement gets no extension of its lease.
         if changing || lease.is_zero() || current.done < current.sent || current.invalidations.is_none() {
             return None;

@@ -15,6 +15,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::opens::uncount;
+
 /// The most waiting claims, in total and for one session. Each takes about 200 bytes and one parked request.
 const WAITS_MAX: usize = 16_384;
 const WAITS_PER_SESSION_MAX: usize = 4096;
@@ -254,7 +256,6 @@ impl Waits {
     /// Removes waiters, and wakes them and those behind them.
     fn remove(&mut self, inode: InodeId, gone: impl Fn(&Waiter) -> bool) {
         let Some(queue) = self.queues.get_mut(&inode) else { return };
-        let before = queue.waiters.len();
         let mut removed = Vec::new();
         queue.waiters.retain(|waiter| {
             let gone = gone(waiter);
@@ -264,7 +265,7 @@ impl Waits {
             }
             !gone
         });
-        if queue.waiters.len() < before {
+        if !removed.is_empty() {
             queue.wake();
         }
         if queue.waiters.is_empty() {
@@ -272,12 +273,7 @@ impl Waits {
         }
         for (holder, detects) in removed {
             self.count -= 1;
-            if let Some(count) = self.per_session.get_mut(&holder.session) {
-                *count -= 1;
-                if *count == 0 {
-                    self.per_session.remove(&holder.session);
-                }
-            }
+            uncount(&mut self.per_session, &holder.session);
             if detects && let Some(inodes) = self.owners.get_mut(&holder) {
                 if let Some(at) = inodes.iter().position(|other| *other == inode) {
                     inodes.swap_remove(at);

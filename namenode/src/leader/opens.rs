@@ -123,7 +123,7 @@ impl Opens {
     /// Records that an open is for writing.
     pub fn record_writer(&self, session: SessionId, inode: InodeId) {
         let mut known = self.known.lock();
-        if known.by_session.get(&session).is_some_and(|open| open.contains(&inode)) {
+        if known.is_open(session, inode) {
             known.presume_writer(session, inode);
         }
     }
@@ -180,7 +180,7 @@ impl Opens {
     }
 
     pub fn is_open(&self, session: SessionId, inode: InodeId) -> bool {
-        self.known.lock().by_session.get(&session).is_some_and(|open| open.contains(&inode))
+        self.known.lock().is_open(session, inode)
     }
 
     /// At most `limit` of the session's open files.
@@ -237,10 +237,7 @@ impl Opens {
     /// inodes while the guards live.
     pub fn leaving(self: &Arc<Self>, held: &[(InodeId, SessionId)]) -> Vec<Leaving> {
         let mut known = self.known.lock();
-        let is_open = |known: &Known, inode, session| {
-            known.by_session.get(&session).is_some_and(|open: &HashSet<InodeId>| open.contains(&inode))
-        };
-        let closed: Vec<_> = held.iter().filter(|(inode, session)| !is_open(&known, *inode, *session)).collect();
+        let closed: Vec<_> = held.iter().filter(|(inode, session)| !known.is_open(*session, *inode)).collect();
         let leave = |(inode, session): &(InodeId, SessionId)| {
             known.begin_removal(Some(*inode));
             let guard = Removing { opens: self.clone(), inode: Some(*inode) };
@@ -270,6 +267,10 @@ impl Known {
         Ok(())
     }
 
+    fn is_open(&self, session: SessionId, inode: InodeId) -> bool {
+        self.by_session.get(&session).is_some_and(|open| open.contains(&inode))
+    }
+
     fn presume_writer(&mut self, session: SessionId, inode: InodeId) {
         self.registrations += 1;
         self.writable.insert((inode, session), self.registrations);
@@ -296,7 +297,7 @@ impl Known {
 }
 
 /// Decrements a counter, and removes it at zero.
-fn uncount<K: std::hash::Hash + Eq>(counts: &mut HashMap<K, usize>, key: &K) {
+pub(super) fn uncount<K: std::hash::Hash + Eq>(counts: &mut HashMap<K, usize>, key: &K) {
     if let Some(count) = counts.get_mut(key) {
         *count -= 1;
         if *count == 0 {

@@ -286,7 +286,7 @@ impl RepairState {
 
     /// Counts a copy that is in the rows now.
     pub fn copied(&self, chunk: ChunkId, target: NodeId, len: u32) {
-        let mut inner = self.0.lock();
+        let inner = &mut *self.0.lock();
         let flight = inner.flights.get(&(chunk, target)).copied();
         if let Some(flight) =
             flight.filter(|flight| flight.source.is_some() && !flight.rebuilds && len >= TIMED_COPY_MIN)
@@ -300,11 +300,10 @@ impl RepairState {
         }
         inner.committed.insert((chunk, target));
         inner.recent.copied(flight, target);
-        let moves = flight.is_some_and(|copy| copy.moves);
-        let Inner {
-            moves: Moves { chunks: moved_chunks, bytes: moved_bytes, .. }, copied_chunks, copied_bytes, ..
-        } = &mut *inner;
-        let (chunks, bytes) = if moves { (moved_chunks, moved_bytes) } else { (copied_chunks, copied_bytes) };
+        let (chunks, bytes) = match flight.is_some_and(|copy| copy.moves) {
+            true => (&mut inner.moves.chunks, &mut inner.moves.bytes),
+            false => (&mut inner.copied_chunks, &mut inner.copied_bytes),
+        };
         *chunks += 1;
         *bytes += u64::from(len);
     }
@@ -546,11 +545,7 @@ impl RepairState {
         let mut inner = self.0.lock();
         let of_chunk = (view.chunk, NodeId(0))..=(view.chunk, NodeId(u64::MAX));
         // A truncation may have been applied without its proposer learning of it.
-        let stale = inner.bad.range(of_chunk.clone()).filter(|(_, bad)| bad.epoch < view.epoch);
-        let stale: Vec<_> = stale.map(|(key, _)| *key).collect();
-        for key in stale {
-            inner.bad.remove(&key);
-        }
+        inner.bad.extract_if(of_chunk.clone(), |_, bad| bad.epoch < view.epoch).for_each(drop);
         let bad = || inner.bad.range(of_chunk.clone()).filter(|((_, node), _)| view.replicas.contains(node));
         let short = bad().filter_map(|((_, node), bad)| Some((*node, bad.short?))).collect();
         (view.bad, view.short) = (bad().map(|((_, node), _)| *node).collect(), short);

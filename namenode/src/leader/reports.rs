@@ -141,23 +141,18 @@ impl Reports {
     ) -> Option<Vec<ReplicaReport>> {
         let mut nodes = self.0.lock();
         let partial = &mut nodes.entry(node).or_default().partial;
-        if page == 0 {
-            *partial = Some(Partial { shard, next_page: 0, replicas: Vec::new() });
-        }
-        let fits = partial.as_ref().is_some_and(|so_far| {
-            so_far.shard == shard && so_far.next_page == page && so_far.replicas.len() + replicas.len() <= REPORT_MAX
-        });
-        if !fits {
-            *partial = None;
+        let earlier = partial.take();
+        let mut so_far = if page == 0 { Partial { shard, next_page: 0, replicas: Vec::new() } } else { earlier? };
+        if so_far.shard != shard || so_far.next_page != page || so_far.replicas.len() + replicas.len() > REPORT_MAX {
             return None;
         }
-        let so_far = partial.as_mut()?;
         so_far.next_page += 1;
         so_far.replicas.extend(replicas);
         if !last {
+            *partial = Some(so_far);
             return None;
         }
-        let mut whole = partial.take()?.replicas;
+        let mut whole = so_far.replicas;
         whole.sort_unstable_by_key(|replica| replica.chunk);
         whole.dedup_by_key(|replica| replica.chunk);
         Some(whole)

@@ -85,10 +85,13 @@ impl Sessions {
         self.0.lock().sessions.insert(session, Lease::new(holder, now, true));
     }
 
+    /// Does nothing if the session has ended.
+    fn change(&self, session: SessionId, change: impl FnOnce(&mut Lease)) {
+        self.0.lock().sessions.entry(session).and_modify(change);
+    }
+
     pub fn heard_from(&self, session: SessionId, address: IpAddr, release: Release) {
-        if let Some(lease) = self.0.lock().sessions.get_mut(&session) {
-            (lease.address, lease.release) = (Some(address), Some(release));
-        }
+        self.change(session, |lease| (lease.address, lease.release) = (Some(address), Some(release)));
     }
 
     /// `None` until the session has been opened or renewed with this leader.
@@ -141,22 +144,16 @@ impl Sessions {
     }
 
     pub fn refuse(&self, session: SessionId) {
-        if let Some(lease) = self.0.lock().sessions.get_mut(&session) {
-            lease.is_refused = true;
-        }
+        self.change(session, |lease| lease.is_refused = true);
     }
 
     /// The client of a refused session gives up the rest of its lease.
     pub fn released(&self, session: SessionId, holder: NodeId) {
-        if let Some(lease) = self.0.lock().sessions.get_mut(&session) {
-            lease.is_cut |= lease.is_refused && lease.holder == holder;
-        }
+        self.change(session, |lease| lease.is_cut |= lease.is_refused && lease.holder == holder);
     }
 
     pub fn end_lease(&self, session: SessionId) {
-        if let Some(lease) = self.0.lock().sessions.get_mut(&session) {
-            lease.is_cut = true;
-        }
+        self.change(session, |lease| lease.is_cut = true);
     }
 
     /// How long a session has been silent, as far as this leader knows.
