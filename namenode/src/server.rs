@@ -258,6 +258,12 @@ fn log_fields(about: &Description) -> (&'static str, Option<u64>, Option<u64>) {
     (about.name, about.session.map(|session| session.0), about.inode.map(|inode| inode.0))
 }
 
+/// Refuses a request that lists more than `max` items.
+fn at_most(count: usize, max: usize, what: &str) -> Result<(), WireError> {
+    let too_many = || WireError::new(ErrorKind::InvalidArgument, format!("more than {max} {what} in one request"));
+    (count <= max).then_some(()).ok_or_else(too_many)
+}
+
 fn wrong_handler() -> WireError {
     WireError::new(ErrorKind::Internal, "the request reached the wrong handler")
 }

@@ -168,21 +168,14 @@ async fn initialize(
     if ids.len() != members.len() || members.len() > NAMENODES_MAX || !ids.contains(&namenode.process.config.node) {
         return invalid("the member list must include this namenode and have at most 9 entries, without duplicates");
     }
-    let known = |id: &u64| {
-        *id == namenode.process.config.node || namenode.process.config.peers.iter().any(|peer| peer.id == *id)
+    let config = &namenode.process.config;
+    let named = |Member { node: NodeId(id), addr, .. }| {
+        let configured = if id == config.node { config.member() } else { config.peer(id)? };
+        Some((id, raft::Member { addr, ..configured }))
     };
-    if !ids.iter().all(known) {
+    let Some(members) = members.into_iter().map(named).collect::<Option<BTreeMap<_, _>>>() else {
         return invalid("a member is not among this namenode's configured peers");
-    }
-    let named = |member: Member| {
-        let configured = if member.node.0 == namenode.process.config.node {
-            namenode.process.config.member()
-        } else {
-            namenode.process.config.peer(member.node.0).unwrap_or_default()
-        };
-        (member.node.0, raft::Member { addr: member.addr, ..configured })
     };
-    let members: BTreeMap<u64, raft::Member> = members.into_iter().map(named).collect();
     if namenode.consensus.is_initialized().await? && !has_no_cluster(namenode, &members)? {
         return Err(WireError::new(ErrorKind::Exists, "this namenode already belongs to a cluster"));
     }

@@ -19,6 +19,7 @@ use crate::namenode::Namenode;
 const DETAIL_MAX: usize = 512;
 
 /// What the log needs of a request once it is answered.
+#[derive(Default)]
 pub struct Pending {
     kind: &'static str,
     session: Option<SessionId>,
@@ -50,13 +51,9 @@ fn describe_change(namenode: &Namenode, change: &SnapshotChange) -> String {
 }
 
 impl Pending {
-    fn new(about: &Description) -> Pending {
-        let Description { name: kind, session, inode, .. } = *about;
-        Pending { kind, session, inode, uid: None, acts: Vec::new(), name: None, names: Vec::new(), detail: None }
-    }
-
     pub fn of(namenode: &Namenode, request: &MetaRequest, about: &Description) -> Pending {
-        let mut pending = Pending::new(about);
+        let Description { name: kind, session, inode, .. } = *about;
+        let mut pending = Pending { kind, session, inode, ..Pending::default() };
         match request {
             MetaRequest::Mutate { caller, op, .. } => {
                 (pending.uid, pending.acts) = (Some(caller.uid), audit::acts(op, caller.uid));

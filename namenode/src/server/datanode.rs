@@ -413,10 +413,7 @@ fn sealed_row(namenode: &Namenode, chunk: ChunkId, epoch: Epoch) -> Option<rows:
 
 /// Orders a datanode to verify its replica, if the row counts it.
 fn verify(namenode: &Namenode, node: NodeId, chunk: ChunkId, epoch: Epoch) {
-    let Ok(Some(row)) = namenode.read(|view| rows::chunk(view, chunk)) else {
-        return;
-    };
-    if row.is_sealed() && row.epoch == epoch && row.replicas.contains(&node) {
+    if let Some(row) = sealed_row(namenode, chunk, epoch).filter(|row| row.replicas.contains(&node)) {
         namenode.term.orders.push(node, Order::Verify { chunk, epoch, len: row.len });
     }
 }

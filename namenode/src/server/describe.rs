@@ -39,6 +39,7 @@ const SCAN_DEADLINE: Duration = Duration::MAX;
 
 const ADMINS: &[Role] = &[Role::Admin];
 const USERS: &[Role] = &[Role::Client, Role::Admin];
+const USERS_AND_DATANODES: &[Role] = &[Role::Client, Role::Admin, Role::Datanode];
 const ALL_ROLES: &[Role] = &[Role::Client, Role::Admin, Role::Datanode, Role::Namenode];
 
 pub struct Description {
@@ -185,17 +186,11 @@ pub fn of(request: &MetaRequest) -> Description {
         }
         MetaRequest::Quota { session, request, .. } => Description {
             session: Some(*session),
-            allows_restricted_keys: true,
             is_audited: matches!(request, QuotaRequest::RestoreSettings { .. }),
-            ..Description::of("quota", USERS)
+            ..of_mounts("quota")
         },
-        MetaRequest::Compression(request) => {
-            let roles: &[Role] = match request {
-                CompressionRequest::Report(_) => &[Role::Datanode],
-                CompressionRequest::Total => USERS,
-            };
-            unaudited("compression", roles)
-        }
+        MetaRequest::Compression(CompressionRequest::Report(_)) => unaudited("compression", &[Role::Datanode]),
+        MetaRequest::Compression(CompressionRequest::Total) => unaudited("compression", USERS),
         MetaRequest::Check { .. } => Description { deadline: SCAN_DEADLINE, ..unaudited("fsck", USERS) },
         MetaRequest::Groups(request) => Description {
             allows_restricted_keys: matches!(
@@ -212,17 +207,14 @@ pub fn of(request: &MetaRequest) -> Description {
         },
         MetaRequest::Paths(request) => Description {
             allows_restricted_keys: matches!(request, PathRequest::Addresses(_) | PathRequest::Attempt { .. }),
-            is_audited: false,
-            ..Description::of("paths", super::reachability::roles(request))
+            ..unaudited("paths", super::reachability::roles(request))
         },
         MetaRequest::MayRead { .. } => unaudited("may_read", &[Role::Datanode]),
         MetaRequest::VerifyCapability(_) | MetaRequest::VerifyTicket { .. } => unaudited("verify", &[Role::Datanode]),
         MetaRequest::LeftRecords(_) => unaudited("journal", &[Role::Datanode]),
-        MetaRequest::Protection { request, .. } => Description {
-            allows_restricted_keys: true,
-            is_audited: matches!(request, ProtectionRequest::Change(_)),
-            ..Description::of("protection", USERS)
-        },
+        MetaRequest::Protection { request, .. } => {
+            Description { is_audited: matches!(request, ProtectionRequest::Change(_)), ..of_mounts("protection") }
+        }
         MetaRequest::Blame { from } => Description { is_audited: from.is_none(), ..Description::of("blame", ADMINS) },
         MetaRequest::Rates(RateRequest::Change(_)) => Description::of("limit", ADMINS),
         MetaRequest::Rates(request) => Description {
@@ -234,11 +226,7 @@ pub fn of(request: &MetaRequest) -> Description {
         MetaRequest::OpenHistory { .. } => Description::of("open history", ADMINS),
         MetaRequest::MountState(state) => Description { session: Some(state.session), ..of_mounts("mount_state") },
         MetaRequest::SettleMount { .. } => Description { is_audited: true, ..of_mounts("settle_mount") },
-        MetaRequest::ConfirmedKeys => Description {
-            allows_restricted_keys: true,
-            is_audited: false,
-            ..Description::of("keys", &[Role::Client, Role::Admin, Role::Datanode])
-        },
+        MetaRequest::ConfirmedKeys => Description { roles: USERS_AND_DATANODES, ..of_mounts("keys") },
         MetaRequest::ConfirmKeys(_) => Description::of("confirm", ADMINS),
         MetaRequest::Migration(MigrationRequest::DeclareRoot { session, .. }) => {
             Description { session: Some(*session), ..of_mounts("mount_state") }
@@ -259,11 +247,9 @@ pub fn of(request: &MetaRequest) -> Description {
         MetaRequest::UnsettledMounts => of_mounts("unsettled_mounts"),
         MetaRequest::Time => of_mounts("time"),
         MetaRequest::FileSystems(_) => unaudited("file_systems", &[Role::Datanode]),
-        MetaRequest::Duplicates | MetaRequest::DiskSpace => Description {
-            allows_restricted_keys: true,
-            is_audited: false,
-            ..Description::of("status", &[Role::Client, Role::Admin, Role::Datanode])
-        },
+        MetaRequest::Duplicates | MetaRequest::DiskSpace => {
+            Description { roles: USERS_AND_DATANODES, ..of_mounts("status") }
+        }
         MetaRequest::Clients(request) => match request {
             ClientsRequest::Locks { .. } => Description { allows_restricted_keys: false, ..of_mounts("locks") },
             ClientsRequest::Evict { .. } => Description::of("evict", ADMINS),
@@ -291,9 +277,7 @@ fn of_admin(request: &AdminRequest) -> Description {
         AdminRequest::StatusPage { .. }
         | AdminRequest::Group(GroupRequest::Show)
         | AdminRequest::Keys(KeyRequest::CheckIn { .. }) => Description { roles: ALL_ROLES, ..for_all_keys },
-        AdminRequest::Upgrade(UpgradeRequest::Status) => {
-            Description { roles: &[Role::Client, Role::Admin, Role::Datanode], ..for_all_keys }
-        }
+        AdminRequest::Upgrade(UpgradeRequest::Status) => Description { roles: USERS_AND_DATANODES, ..for_all_keys },
         AdminRequest::Disk | AdminRequest::Activity { detail: false } => {
             Description { roles: &[Role::Client, Role::Admin, Role::Namenode], ..for_all_keys }
         }

@@ -18,7 +18,7 @@ use dfs_rpc::encryption::protection;
 use dfs_rpc::{SendStream, probe};
 
 use super::admin::datanodes_are_known;
-use super::scans;
+use super::{at_most, scans};
 use crate::namenode::Namenode;
 use crate::survey;
 use crate::workers::REPAIR_PASS_EVERY;
@@ -75,11 +75,6 @@ pub async fn answer(
             Ok(DiagnoseReply::Probe(probe::machine(caller_ip, directories).await))
         }
     }
-}
-
-fn at_most(count: usize, max: usize, what: &str) -> Result<(), WireError> {
-    let too_many = || WireError::new(ErrorKind::InvalidArgument, format!("more than {max} {what} in one request"));
-    (count <= max).then_some(()).ok_or_else(too_many)
 }
 
 fn registered(namenode: &Namenode, failed: Vec<NodeId>) -> Result<BTreeSet<NodeId>, WireError> {

@@ -81,11 +81,10 @@ pub fn roles(request: &GroupsRequest) -> &'static [Role] {
     match request {
         GroupsRequest::List | GroupsRequest::Removed => &[Role::Client, Role::Admin, Role::Datanode, Role::Namenode],
         GroupsRequest::Add(_) | GroupsRequest::Remove { .. } => &[Role::Admin],
-        GroupsRequest::HasLeases(_) => &[Role::Client, Role::Admin],
+        GroupsRequest::HasLeases(_) | GroupsRequest::OfKey => &[Role::Client, Role::Admin],
         GroupsRequest::Share { .. } => &[Role::Datanode],
-        GroupsRequest::OfKey => &[Role::Client, Role::Admin],
-        GroupsRequest::InquireAccess => &[Role::Namenode],
-        GroupsRequest::Probe
+        GroupsRequest::InquireAccess
+        | GroupsRequest::Probe
         | GroupsRequest::Copy { .. }
         | GroupsRequest::Weigh(_)
         | GroupsRequest::MayRevoke(_)

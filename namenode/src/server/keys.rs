@@ -11,6 +11,7 @@ use dfs_meta::machine::scope::dependence::Access;
 use dfs_meta::machine::secrets::nodes_among;
 use dfs_meta::state::rows::{self, key_groups};
 use dfs_proto::limits::{CLIENTS_MAX, REVOKED_KEYS_MAX};
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::keys::{Expiring, KEY_PAGE_MAX, KeyInfo, KeyReply, KeyRequest, expires_soon, is_restricted};
 use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::msg::quotas::QuotaRequest;
@@ -120,7 +121,7 @@ pub async fn supplementary_groups(
 
 async fn register(namenode: &Arc<Namenode>, key: KeyInfo, groups: Option<Vec<u32>>) -> Result<(), WireError> {
     let (id, scope) = (key.id, key.scope);
-    access::admit_subtree(namenode, scope.root()).await?;
+    access::require_leaders(namenode, Some(GroupId::of_inode(scope.root()))).await?;
     let command = match groups {
         Some(groups) => Command::from(AccessCommand::RegisterUserKey { key, groups }),
         None => Command::RegisterKey(key),

@@ -13,7 +13,7 @@ use futures::future::try_join_all;
 use tokio::time::timeout;
 use tracing::debug;
 
-use super::SEND_DEADLINE;
+use super::{SEND_DEADLINE, at_most};
 use crate::namenode::Namenode;
 
 /// How long a request waits for a mount's `Noted`. Shorter than the attempt of a client, which then sends it again.
@@ -66,12 +66,7 @@ pub async fn stream(namenode: &Namenode, key: NodeId, session: SessionId, mut se
 }
 
 pub fn claim(namenode: &Namenode, key: NodeId, session: SessionId, claims: Vec<Claim>) -> Result<(), WireError> {
-    if claims.len() > CLAIMS_MAX {
-        return Err(WireError::new(
-            ErrorKind::InvalidArgument,
-            format!("more than {CLAIMS_MAX} claims in one request"),
-        ));
-    }
+    at_most(claims.len(), CLAIMS_MAX, "claims")?;
     let allowed: Vec<_> = namenode.read(|view| {
         claims.into_iter().filter_map(|claim| allowed_claim(view, key, session, claim).transpose()).collect()
     })?;

@@ -10,7 +10,7 @@ use dfs_meta::state::rows::rotation::roots;
 use dfs_planner::access::{AccessChanges, AccessReport, groups_in_scope, has_restricted_keys};
 use dfs_proto::msg::groups::{Contact, GroupEntry, GroupId, GroupsReply, GroupsRequest, SharedItem};
 use dfs_proto::msg::meta::Op;
-use dfs_proto::{InodeId, NodeId, WireError};
+use dfs_proto::{NodeId, WireError};
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{debug, warn};
@@ -69,11 +69,6 @@ pub async fn require_leaders(namenode: &Namenode, only: Option<GroupId>) -> Resu
         }
     }
     Ok(())
-}
-
-/// Precedes the choice of a key's subtree.
-pub async fn admit_subtree(namenode: &Namenode, subtree: InodeId) -> Result<(), WireError> {
-    require_leaders(namenode, Some(GroupId::of_inode(subtree))).await
 }
 
 /// The other groups in which a key can reach anything.
