@@ -125,14 +125,22 @@ fn unexpected() -> WireError {
 }
 
 impl Local {
-    async fn call(&self, node: NodeId, request: AdminRequest, deadline: Duration) -> Result<AdminReply, WireError> {
+    /// The address of another namenode of this group.
+    fn locate(&self, node: NodeId) -> Result<(NodeId, SocketAddr), WireError> {
         let member = self.namenode.consensus.raft_status().members.remove(&node.0);
         let member = self.namenode.process.config.peer(node.0).or(member);
         let member = member.ok_or_else(|| WireError::new(ErrorKind::NotFound, "that namenode has been removed"))?;
-        self.call_at((node, member.addr), request, deadline).await
+        Ok((node, member.addr))
     }
 
-    async fn call_at(
+    async fn ask_console(&self, at: (NodeId, SocketAddr), request: ConsoleRequest) -> Result<ConsoleReply, WireError> {
+        match self.call(at, AdminRequest::Console(request), PAGE_DEADLINE).await? {
+            AdminReply::Console(reply) => Ok(reply),
+            _ => Err(unexpected()),
+        }
+    }
+
+    async fn call(
         &self,
         (node, addr): (NodeId, SocketAddr),
         request: AdminRequest,
@@ -160,7 +168,7 @@ impl Local {
             let namenode = self.namenode.clone();
             return tokio::task::spawn_blocking(move || namenode.process.reserve.disk(node).ok()).await.ok()?;
         }
-        match self.call(node, AdminRequest::Disk, DISK_DEADLINE).await {
+        match self.call(self.locate(node).ok()?, AdminRequest::Disk, DISK_DEADLINE).await {
             Ok(AdminReply::Disk(disk)) => Some(disk),
             _ => None,
         }
@@ -274,12 +282,7 @@ impl Source for Local {
     }
 
     fn ask(&self, namenode: NodeId, request: ConsoleRequest) -> BoxFuture<'_, Result<ConsoleReply, WireError>> {
-        Box::pin(async move {
-            match self.call(namenode, AdminRequest::Console(request), PAGE_DEADLINE).await? {
-                AdminReply::Console(reply) => Ok(reply),
-                _ => Err(unexpected()),
-            }
-        })
+        Box::pin(async move { self.ask_console(self.locate(namenode)?, request).await })
     }
 
     fn other_groups(&self) -> Result<Vec<GroupId>, WireError> {
@@ -298,10 +301,7 @@ impl Source for Local {
             let me = self.namenode.clone();
             let found = self.runtime.spawn(async move { find_leader(&me, &entry).await }).await;
             let leader = found.map_err(|error| WireError::new(ErrorKind::Unavailable, error.to_string()))??.contact;
-            match self.call_at((leader.node, leader.addr), AdminRequest::Console(request), PAGE_DEADLINE).await? {
-                AdminReply::Console(reply) => Ok(reply),
-                _ => Err(unexpected()),
-            }
+            self.ask_console((leader.node, leader.addr), request).await
         })
     }
 

@@ -57,6 +57,6 @@ pub struct CutOff {
 impl CutOff {
     pub(crate) fn event(self, at_ms: u64) -> Event {
         let text = format!("A mount was cut off, and lost session {}", self.session);
-        Event { at_ms, kind: Kind::Client, level: Level::Warn, text, directory: None, client: Some(self.description) }
+        Event { client: Some(self.description), ..Event::new(at_ms, Kind::Client, Level::Warn, text) }
     }
 }

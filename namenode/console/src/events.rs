@@ -51,6 +51,12 @@ pub struct Event {
     pub client: Option<String>,
 }
 
+impl Event {
+    pub fn new(at_ms: u64, kind: Kind, level: Level, text: String) -> Event {
+        Event { at_ms, kind, level, text, directory: None, client: None }
+    }
+}
+
 /// The newest events, oldest first.
 #[derive(Default)]
 pub struct Log(VecDeque<Event>);
@@ -91,14 +97,7 @@ pub fn between(before: &Observation, now: &Observation) -> Vec<Event> {
         (Kind::Replica, of_replicas.unwrap_or_default()),
     ];
     let events = |(kind, changes): (Kind, Vec<Change>)| {
-        changes.into_iter().map(move |(level, text)| Event {
-            at_ms: now.at_ms,
-            kind,
-            level,
-            text,
-            directory: None,
-            client: None,
-        })
+        changes.into_iter().map(move |(level, text)| Event::new(now.at_ms, kind, level, text))
     };
     all.into_iter().flat_map(events).collect()
 }

@@ -175,7 +175,7 @@ impl Job {
             }
             _ => (Level::Ok, format!("{} finished: {amount} in {took}", self.title)),
         };
-        Event { at_ms, kind: Kind::Job, level, text, directory: None, client: None }
+        Event::new(at_ms, Kind::Job, level, text)
     }
 }
 

@@ -52,7 +52,7 @@ impl Logged {
                 None => (Level::Ok, "has free space again"),
             };
             let text = format!("The quota of inode {} {state}", one.directory);
-            events.push(Event { at_ms, kind: Kind::Quota, level, text, directory: Some(one.directory), client: None });
+            events.push(Event { directory: Some(one.directory), ..Event::new(at_ms, Kind::Quota, level, text) });
         }
         events
     }
