@@ -39,8 +39,9 @@ mod truncations;
 
 use std::sync::Arc;
 
-use dfs_meta::Event;
-use dfs_proto::WireError;
+use dfs_meta::machine::chunk_keys::ChunkKeys;
+use dfs_meta::{Event, Fault, View};
+use dfs_proto::{Access, Capability, CapabilityKey, ChunkId, NodeId, Timestamp, WireError};
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -52,6 +53,18 @@ use crate::namenode::Namenode;
 pub use losses::plan as loss_plan;
 pub use repair::PASS_EVERY as REPAIR_PASS_EVERY;
 pub use stripes::ticket as stripe_ticket;
+
+/// How long an order's capabilities are valid. It is longer than a copy or a compaction may take.
+const CAPABILITY_SECS: i64 = 600;
+
+fn signing_key(namenode: &Namenode, view: &dyn View) -> Result<Option<CapabilityKey>, Fault> {
+    Ok(ChunkKeys::read(view)?.signing(namenode.consensus.now()).cloned())
+}
+
+/// Lets `reader` read a chunk from other datanodes, for an order that the leader gives `now`.
+fn read_capability(key: &CapabilityKey, chunk: ChunkId, reader: NodeId, now: Timestamp) -> Capability {
+    Capability::sign(key, chunk, Access::Read, reader, Timestamp { secs: now.secs + CAPABILITY_SECS, ..now })
+}
 
 /// Logs a failed background step that will be retried. Retryable errors are normal in an election or a shutdown.
 pub(crate) fn log_retry(what: &str, error: &WireError) {

@@ -16,13 +16,14 @@ use dfs_proto::limits::RANGE_EXTENTS_MAX;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::msg::node::{CompactionSource, Order};
-use dfs_proto::{Access, Capability, ChunkId, ErrorKind, NodeId, Timestamp, WireError};
+use dfs_proto::{ChunkId, ErrorKind, NodeId, WireError};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use super::driver::rest;
+use super::{read_capability, signing_key};
 use crate::leader::Next;
 use crate::namenode::Namenode;
 use crate::server::placement::chunk_id_turn;
@@ -35,8 +36,6 @@ const TICK: Duration = Duration::from_secs(2);
 const REST_FACTOR: u32 = 9;
 /// The most extents that one search returns.
 const LEFT_MAX: usize = 64 << 10;
-/// How long an order's capabilities are valid. It is longer than a compaction may take.
-const CAPABILITY_SECS: i64 = 600;
 
 /// The worker's state during one term.
 struct Term {
@@ -171,18 +170,16 @@ fn order(
             let replicas = rows::chunk(view, *source)?.map_or_else(Vec::new, |row| row.replicas);
             Ok((*source, *epoch, replicas))
         });
-        let key = dfs_meta::machine::chunk_keys::ChunkKeys::read(view)?.signing(namenode.consensus.now()).cloned();
-        Ok((key, addrs, sources.collect::<Result<Vec<_>, _>>()?))
+        Ok((signing_key(namenode, view)?, addrs, sources.collect::<Result<Vec<_>, _>>()?))
     })?;
     let Some(key) = key else { return Ok(()) };
     let now = namenode.consensus.now();
-    let expires = Timestamp { secs: now.secs + CAPABILITY_SECS, ..now };
     for node in nodes {
         let source = |(source, epoch, replicas): &(ChunkId, _, Vec<NodeId>)| CompactionSource {
             chunk: *source,
             epoch: *epoch,
             replicas: replicas.iter().filter_map(|node| addrs.get(node).copied()).collect(),
-            capability: Capability::sign(&key, *source, Access::Read, *node, expires),
+            capability: read_capability(&key, *source, *node, now),
         };
         let sources = sources.iter().map(source).collect();
         let pieces = compaction.pieces.clone();
@@ -268,7 +265,7 @@ mod tests {
         CHUNK_MAX, COMPACTION_PIECES_MAX, COMPACTION_SOURCES_MAX, CONTROL_FRAME_MAX, REPLICATION_MAX,
     };
     use dfs_proto::msg::node::Piece;
-    use dfs_proto::{CapabilityKey, Epoch, codec};
+    use dfs_proto::{Access, Capability, CapabilityKey, Epoch, Timestamp, codec};
 
     use super::*;
 

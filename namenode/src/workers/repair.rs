@@ -16,12 +16,13 @@ use dfs_proto::class::Class;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::msg::node::Order;
-use dfs_proto::{Access, Capability, CapabilityKey, NodeId, Timestamp, WireError};
+use dfs_proto::{CapabilityKey, NodeId, Timestamp, WireError};
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
+use super::read_capability;
 use crate::leader::{CopyInFlight, Placer};
 use crate::namenode::{Namenode, REPAIR_PROPOSALS_MAX};
 use crate::store::state::Roster;
@@ -37,8 +38,6 @@ pub const PASS_EVERY: Duration = Duration::from_millis(100);
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(10);
 /// The longest time between two plans in which the survey only catches up.
 const CATCH_UP_MAX: Duration = Duration::from_secs(2);
-/// How long a copy's capability is valid. It is longer than a copy may take.
-const CAPABILITY_SECS: i64 = 600;
 
 pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
     let mut next_pass = Instant::now();
@@ -214,18 +213,9 @@ fn order_copy(
     if moves && namenode.term.repair_state.defers_move(source, target, Instant::now()) {
         return;
     }
-    let expires = Timestamp { secs: clock.secs + CAPABILITY_SECS, ..clock };
-    let order = Order::Copy {
-        chunk,
-        epoch,
-        len,
-        sources: copy
-            .sources
-            .iter()
-            .filter_map(|node| Some(ReplicaAt { node: *node, addr: *roster.addrs.get(node)? }))
-            .collect(),
-        capability: Capability::sign(key, chunk, Access::Read, target, expires),
-    };
+    let locate = |node: &NodeId| Some(ReplicaAt { node: *node, addr: *roster.addrs.get(node)? });
+    let sources = copy.sources.iter().filter_map(locate).collect();
+    let order = Order::Copy { chunk, epoch, len, sources, capability: read_capability(key, chunk, target, clock) };
     if namenode.term.orders.push(target, Placer::with_class(order, class)) {
         info!(%chunk, node = %target, reason = %copy.why, "replica copy scheduled");
         let flight = CopyInFlight { source, len, since: Instant::now(), moves, rebuilds: false };

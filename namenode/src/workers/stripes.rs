@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_meta::inspect::health::Known;
-use dfs_meta::machine::chunk_keys::ChunkKeys;
 use dfs_meta::machine::stripes::{self, StripeCommand};
 use dfs_meta::state::rows::{self, ChunkRow};
 use dfs_meta::{Command, Fault, View};
@@ -25,12 +24,13 @@ use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::msg::node::Order;
 use dfs_proto::msg::stripes::{StripeCounts, StripeState, StripeTicket};
 use dfs_proto::placement::Rule;
-use dfs_proto::{Access, Capability, CapabilityKey, ChunkId, ErrorKind, NodeId, Timestamp, WireError};
+use dfs_proto::{CapabilityKey, ChunkId, ErrorKind, NodeId, WireError};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info};
 
 use super::driver::rest;
+use super::{read_capability, signing_key};
 use crate::leader::{CopyInFlight, TermState};
 use crate::namenode::{Agreement, Namenode};
 
@@ -41,8 +41,6 @@ const PASS_EVERY: Duration = Duration::from_millis(50);
 /// One stripe is encoding, and one is dissolving, for this many live datanodes. It is background work.
 const NODES_PER_STRIPE: usize = 3;
 const STRIPES_AT_ONCE_MAX: usize = 128;
-/// Longer than a copy may take.
-const CAPABILITY_SECS: i64 = 600;
 const JOB: &str = "stripes";
 
 pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
@@ -236,9 +234,7 @@ impl Pass<'_> {
         if may_wait && repair_state.defers_move(Some(source), target, self.now) {
             return Ok(());
         }
-        let clock = self.namenode.consensus.now();
-        let expires = Timestamp { secs: clock.secs + CAPABILITY_SECS, ..clock };
-        let capability = Capability::sign(&self.key, chunk, Access::Read, target, expires);
+        let capability = read_capability(&self.key, chunk, target, self.namenode.consensus.now());
         if orders.push(target, Order::Copy { chunk, epoch: row.epoch, len: row.len, sources, capability }) {
             info!(%chunk, node = %target, reason = "keeping a stripe apart", "replica copy scheduled");
             let flight =
@@ -247,10 +243,6 @@ impl Pass<'_> {
         }
         Ok(())
     }
-}
-
-fn signing_key(namenode: &Namenode, view: &dyn View) -> Result<Option<CapabilityKey>, Fault> {
-    Ok(ChunkKeys::read(view)?.signing(namenode.consensus.now()).cloned())
 }
 
 /// The signed layout from which a datanode can decode a chunk, and the chunk's recorded hash. `None` if the chunk is in
