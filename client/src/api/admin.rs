@@ -15,7 +15,6 @@ use dfs_proto::settings::Setting;
 use dfs_proto::{ErrorKind, InodeId, Name, NodeId};
 use dfs_rpc::call;
 use futures::StreamExt;
-use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 
 use crate::api::dfs::Dfs;
@@ -77,8 +76,7 @@ impl Dfs {
         Box::pin(async move {
             let group = &self.client.group;
             let ask = |index| async move { (index, self.status_page(index, StatusCursor::default()).await) };
-            let mut answers: FuturesUnordered<_> =
-                (0..group.len()).filter(|index| !group.is_gone(*index)).map(ask).collect();
+            let mut answers: FuturesUnordered<_> = group.members().map(ask).collect();
             let mut best = None;
             let mut failure = Error::new(ErrorKind::Unavailable, "none is known");
             let mut grace = Deadline::NEVER;
@@ -130,12 +128,8 @@ impl Dfs {
 
     /// Returns the disk space of each namenode that answers within 1 s.
     pub async fn namenode_disks(&self) -> Vec<NamenodeDisk> {
-        let group = &self.client.group;
-        let request = AdminRequest::Disk;
-        let known = (0..group.len()).filter(|index| !group.is_gone(*index));
-        let answers = join_all(known.map(|index| group.ask(index, &request, DISK))).await;
-        let disk = |answer| if let Ok(AdminReply::Disk(disk)) = answer { Some(disk) } else { None };
-        answers.into_iter().filter_map(disk).collect()
+        let disk = |reply| if let AdminReply::Disk(disk) = reply { Some(disk) } else { None };
+        self.client.group.ask_each(&AdminRequest::Disk, DISK).await.into_iter().filter_map(disk).collect()
     }
 
     /// Returns the leader, waiting for an election if necessary.
@@ -171,12 +165,8 @@ impl Dfs {
     /// # Errors
     /// `Unavailable` if no namenode answers within 5 s.
     pub async fn group_members(&self) -> Result<GroupStatus> {
-        let group = &self.client.group;
-        let request = GroupRequest::Show;
-        let ask = |index| {
-            let request = &request;
-            async move { (index, group.ask(index, request, STATUS).await) }
-        };
+        let (group, request) = (&self.client.group, &GroupRequest::Show);
+        let ask = |index| async move { (index, group.ask(index, request, STATUS).await) };
         // The leader may be missing from the configuration or have another address: the others know where it is.
         let mut best: Option<GroupStatus> = None;
         for _ in 0..2 {
@@ -206,19 +196,8 @@ impl Dfs {
 
     /// Returns each namenode's own view of the group, leaving out those that do not answer within 1 s.
     pub async fn each_namenode(&self) -> Vec<GroupStatus> {
-        let group = &self.client.group;
-        let request = GroupRequest::Show;
-        let ask = |index| {
-            let request = &request;
-            async move {
-                match group.ask(index, request, LEADER_GRACE).await {
-                    Ok(GroupReply::Members(status)) => Some(status),
-                    _ => None,
-                }
-            }
-        };
-        let asked = (0..group.len()).filter(|index| !group.is_gone(*index)).map(ask);
-        futures::future::join_all(asked).await.into_iter().flatten().collect()
+        let status = |reply| if let GroupReply::Members(status) = reply { Some(status) } else { None };
+        self.client.group.ask_each(&GroupRequest::Show, LEADER_GRACE).await.into_iter().filter_map(status).collect()
     }
 
     /// Changes the namenode group, and waits up to ten minutes for the change to complete.

@@ -33,7 +33,7 @@ impl Dfs {
         let ask = |index| async move {
             (group.node(index), activity(group.ask(index, request, ACTIVITY).await.map_err(Error::from)))
         };
-        join_all((0..group.len()).filter(|index| !group.is_gone(*index)).map(ask)).await
+        join_all(group.members().map(ask)).await
     }
 
     /// Visits the chunks that have no readable replica outside the datanodes `failed`; if `failed` is empty, outside one

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use dfs_proto::msg::keys::{Expiring, KEY_PAGE_MAX, KeyInfo, KeyReply, KeyRequest, Renewal, Scope, expires_soon};
 use dfs_proto::{Caller, InodeId, NodeId, SessionId};
-use futures::future::join_all;
 
 use crate::api::dfs::Dfs;
 use crate::clock::now;
@@ -76,12 +75,10 @@ impl Dfs {
     pub async fn expiring_certificates(&self) -> Vec<Expiring> {
         let (group, key) = (&self.client.group, &self.client.key);
         key.refresh_if_due().await;
-        let request = KeyRequest::Expiring;
-        let known = (0..group.len()).filter(|index| !group.is_gone(*index));
         let me = key.tls.identity();
         let mut all = Vec::new();
-        for answer in join_all(known.map(|index| group.ask(index, &request, EXPIRING))).await {
-            if let Ok(KeyReply::Expiring(found)) = answer {
+        for reply in group.ask_each(&KeyRequest::Expiring, EXPIRING).await {
+            if let KeyReply::Expiring(found) = reply {
                 all.extend(found.into_iter().filter(|found| found.id != me.id));
             }
         }

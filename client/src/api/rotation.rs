@@ -6,7 +6,6 @@ use std::time::Duration;
 use dfs_proto::NodeId;
 use dfs_proto::msg::keys::{KeyReply, KeyRequest};
 use dfs_proto::msg::rotation::{PROGRESS_PAGE_MAX, Reported, RootBundle};
-use futures::future::join_all;
 
 use crate::api::dfs::Dfs;
 use crate::error::{Result, unexpected_answer};
@@ -51,10 +50,8 @@ async fn progress_in_group(dfs: &Dfs) -> Result<(BTreeMap<NodeId, Reported>, boo
             break;
         }
     }
-    let (group, request) = (&dfs.client.group, KeyRequest::Generations);
-    let known = (0..group.len()).filter(|index| !group.is_gone(*index));
-    for answer in join_all(known.map(|index| group.ask(index, &request, PATIENCE))).await {
-        if let Ok(KeyReply::Generations(node, generations)) = answer {
+    for reply in dfs.client.group.ask_each(&KeyRequest::Generations, PATIENCE).await {
+        if let KeyReply::Generations(node, generations) = reply {
             all.insert(node, Reported { generations, is_running: true });
         }
     }

@@ -28,13 +28,13 @@ impl Dfs {
     /// `Unavailable` or `Timeout` if no namenode responds within 3 s.
     pub async fn upgrade_status(&self) -> Result<Option<UpgradeStatus>> {
         let (group, request) = (&self.client.group, &AdminRequest::Upgrade(UpgradeRequest::Status));
-        let known = (0..group.len()).filter(|index| !group.is_gone(*index));
         let ask = |index| async move {
             let reply = group.ask(index, request, STATUS).await?;
             // The previous release reports on the upgrade to itself, and calls itself current.
             Ok::<_, RpcError>((group.release_of(index, STATUS).await? == Release::Current).then_some(reply))
         };
-        let mut answers: FuturesUnordered<_> = known.map(|index| async move { (index, ask(index).await) }).collect();
+        let mut answers: FuturesUnordered<_> =
+            group.members().map(|index| async move { (index, ask(index).await) }).collect();
         let mut best = Err(Error::new(ErrorKind::Unavailable, "no namenode is known"));
         while let Some((index, answer)) = answers.next().await {
             match answer {

@@ -237,6 +237,11 @@ impl Group {
         self.at(index).gone.load(Ordering::Relaxed)
     }
 
+    /// The indexes of the namenodes that have not been removed from the group.
+    pub fn members(&self) -> impl Iterator<Item = usize> {
+        (0..self.len()).filter(move |index| !self.is_gone(*index))
+    }
+
     /// Asks one namenode for the members of the group, and updates the list.
     pub async fn learn_from(&self, index: usize) {
         self.learn_within(index, LOOK).await;
@@ -453,6 +458,12 @@ impl Group {
     /// Asks one namenode once, leader or not.
     pub async fn ask<C: Call>(&self, index: usize, request: &C, within: Duration) -> Result<C::Reply, RpcError> {
         dfs_rpc::unpack::<C>(self.exchange_noting(index, request.request().borrow(), within).await?)
+    }
+
+    /// Asks all members at once, and returns the replies that arrive in time.
+    pub async fn ask_each<C: Call>(&self, request: &C, within: Duration) -> Vec<C::Reply> {
+        let asked: Vec<_> = self.members().map(|index| self.ask(index, request, within)).collect();
+        futures::future::join_all(asked).await.into_iter().flatten().collect()
     }
 
     /// As `exchange`, and records whether the namenode has answered.
