@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use dfs_proto::ErrorKind;
+use dfs_rpc::RpcError;
+use futures::FutureExt;
 use tokio::time::Instant;
 
 use crate::config::Options;
@@ -49,6 +51,15 @@ impl Deadline {
             Some(at) => tokio::time::timeout_at(at, work).await.map_err(|_| timed_out(what)),
         }
     }
+}
+
+/// Fails with `RpcError::Timeout` if `work` takes longer than `time`.
+pub(crate) fn within<T>(
+    time: Duration,
+    work: impl Future<Output = std::result::Result<T, RpcError>>,
+) -> impl Future<Output = std::result::Result<T, RpcError>> {
+    // An async function would keep two copies of `work` in its future.
+    tokio::time::timeout(time, work).map(move |outcome| outcome.unwrap_or(Err(RpcError::Timeout(time.as_millis()))))
 }
 
 pub(crate) fn timed_out(what: &str) -> Error {

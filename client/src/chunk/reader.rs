@@ -29,7 +29,7 @@ use crate::chunk::read_order::Turn;
 use crate::chunk::short_circuit::Local;
 use crate::cluster::datanodes::Datanodes;
 use crate::cluster::leader::{ATTEMPT, Group};
-use crate::deadline::Deadline;
+use crate::deadline::{Deadline, within};
 pub(crate) use ranges::ChunkRead;
 use streams::{Stream, Streams};
 
@@ -293,7 +293,7 @@ impl Reader {
             // Each byte of a chunk is written once, so a replica that has it has the right value at any epoch.
             false => DataRequest::Read { chunk, epoch: Epoch::FIRST, offset, len, capability },
         };
-        let mut stream = match within_progress(self.request(&replica, request, len)).await {
+        let mut stream = match within(PROGRESS, self.request(&replica, request, len)).await {
             Ok(stream) => stream,
             Err(error) => return (replica, Err((Bytes::new(), error.into()))),
         };
@@ -353,7 +353,7 @@ async fn receive_frame(
 ) -> Result<Option<u32>, Miss> {
     let Some(header) = receive_header(recv, offset, reached).await? else { return Ok(None) };
     let bytes = frames.grow(header.len as usize);
-    let received = within_progress(recv.read_exact(bytes)).await;
+    let received = within(PROGRESS, recv.read_exact(bytes)).await;
     if received.is_ok() && header.matches(chunk, bytes) {
         return Ok(Some(header.end()));
     }
@@ -366,7 +366,7 @@ async fn receive_frame(
 /// stream.
 async fn receive_header(recv: &mut RecvStream, offset: u32, reached: Option<u32>) -> Result<Option<FrameHeader>, Miss> {
     let mut head = [0; FRAME_HEADER_LEN];
-    if !within_progress(recv.read_exact_or_end(&mut head)).await? {
+    if !within(PROGRESS, recv.read_exact_or_end(&mut head)).await? {
         return Ok(None);
     }
     let header = FrameHeader::from_bytes(&head).ok_or_else(|| Miss::Bad("invalid frame header".into()))?;
@@ -378,10 +378,6 @@ async fn receive_header(recv: &mut RecvStream, offset: u32, reached: Option<u32>
         return Err(Miss::Bad(format!("the frame at offset {} is out of sequence", header.offset)));
     }
     Ok(Some(header))
-}
-
-async fn within_progress<T>(work: impl Future<Output = Result<T, RpcError>>) -> Result<T, RpcError> {
-    tokio::time::timeout(PROGRESS, work).await.unwrap_or(Err(RpcError::Timeout(PROGRESS.as_millis())))
 }
 
 /// Whether the error means that the location is outdated, and not that the replica is bad.

@@ -32,6 +32,7 @@ use tracing::debug;
 use crate::chunk::busy_poll::Patience;
 use crate::chunk::read_order::Turn;
 use crate::cluster::datanodes::Datanodes;
+use crate::deadline::within;
 
 /// The most chunk files that are open at one time.
 const FILES_MAX: usize = 256;
@@ -383,10 +384,7 @@ impl Local {
             asks.send(Ask { chunk, end, capability: capability.clone(), answer }).await.map_err(|_| ended())?;
             answered.await.map_err(|_| ended())
         };
-        match tokio::time::timeout(OPEN_DEADLINE, work)
-            .await
-            .unwrap_or(Err(RpcError::Timeout(OPEN_DEADLINE.as_millis())))
-        {
+        match within(OPEN_DEADLINE, work).await {
             Ok(file) => file,
             Err(error) => {
                 debug!(node = %datanodes.name(replica.node), %error, "short-circuit read unavailable; using the network");
@@ -447,22 +445,19 @@ async fn keep(
         let file = match known {
             Known::Here(file) => Some(file),
             Known::Short => None,
-            Known::No => {
-                let opened = tokio::time::timeout(ANSWER_DEADLINE, open(&mut stream, chunk, &capability)).await;
-                match opened.unwrap_or(Err(RpcError::Timeout(ANSWER_DEADLINE.as_millis()))) {
-                    Ok(opened) => {
-                        let opened = opened.map(Arc::new);
-                        if let Some(file) = &opened {
-                            files.lock().insert(key, file.clone(), Instant::now());
-                        }
-                        opened.filter(|file| file.end() >= end)
+            Known::No => match within(ANSWER_DEADLINE, open(&mut stream, chunk, &capability)).await {
+                Ok(opened) => {
+                    let opened = opened.map(Arc::new);
+                    if let Some(file) = &opened {
+                        files.lock().insert(key, file.clone(), Instant::now());
                     }
-                    Err(error) => {
-                        debug!(%node, %error, "the short-circuit connection failed");
-                        break;
-                    }
+                    opened.filter(|file| file.end() >= end)
                 }
-            }
+                Err(error) => {
+                    debug!(%node, %error, "the short-circuit connection failed");
+                    break;
+                }
+            },
         };
         // The caller may have stopped waiting.
         let _ = answer.send(file);

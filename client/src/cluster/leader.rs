@@ -33,7 +33,7 @@ use crate::cluster::revoked::RevokedNodes;
 use crate::cluster::survey::Survey;
 use crate::config::remembered::Remembered;
 use crate::config::{ClusterConfig, NodeAddr, group_of};
-use crate::deadline::Deadline;
+use crate::deadline::{self, Deadline};
 use crate::error::Error;
 
 /// The deadline of one attempt at one namenode, which may be alive but slow.
@@ -421,8 +421,7 @@ impl Group {
     /// A connection to the last known leader, and its index.
     pub async fn leader_connection(&self) -> Result<(usize, Connection), RpcError> {
         let leader = *self.leader.borrow();
-        let dialled = tokio::time::timeout(ATTEMPT, self.connect(leader)).await;
-        Ok((leader, dialled.unwrap_or(Err(RpcError::Timeout(ATTEMPT.as_millis())))?))
+        Ok((leader, deadline::within(ATTEMPT, self.connect(leader)).await?))
     }
 
     /// Returns when a namenode other than the one at `at` has served another call.
@@ -489,8 +488,7 @@ impl Group {
     /// The release that a namenode runs. The connection reports it, and is already open after a request.
     pub async fn release_of(&self, index: usize, within: Duration) -> Result<Release, RpcError> {
         let target = self.at(index).target();
-        let connection = tokio::time::timeout(within, self.pool.get(&target)).await;
-        Ok(connection.unwrap_or(Err(RpcError::Timeout(within.as_millis())))?.release())
+        Ok(deadline::within(within, self.pool.get(&target)).await?.release())
     }
 
     /// As `ask`, but the client does not remember a namenode's silence.
@@ -524,12 +522,7 @@ impl Group {
         within: Duration,
     ) -> Boxed<'a, Result<W, RpcError>> {
         Box::pin(async move {
-            tokio::time::timeout(within, async {
-                let connection = self.connect(index).await?;
-                dfs_rpc::ask(&connection, request).await
-            })
-            .await
-            .unwrap_or(Err(RpcError::Timeout(within.as_millis())))
+            deadline::within(within, async { dfs_rpc::ask(&self.connect(index).await?, request).await }).await
         })
     }
 

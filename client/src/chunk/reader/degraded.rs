@@ -20,7 +20,7 @@ use super::streams::Stream;
 use super::{Miss, Reader, Round, receive};
 use crate::chunk::read_order::Turn;
 use crate::cluster::leader::ATTEMPT;
-use crate::deadline::Deadline;
+use crate::deadline::{Deadline, within};
 
 /// A chunk's only replica may send nothing for at least this long before the client also tries decoding.
 const SILENCE: Duration = Duration::from_secs(1);
@@ -236,9 +236,8 @@ impl Reader {
             let _reading = self.datanodes.health.reading(decoder.node);
             let started = async {
                 let opening = async { Stream::open(self.datanodes.connect(&decoder).await?, len, false).await };
-                let stream = super::within_progress(opening).await?;
-                let late = |_| Err(RpcError::Timeout(DECODING.as_millis()));
-                tokio::time::timeout(DECODING, stream.ask(&request)).await.unwrap_or_else(late)
+                let stream = within(super::PROGRESS, opening).await?;
+                within(DECODING, stream.ask(&request)).await
             };
             miss = match started.await {
                 Ok(mut stream) => match receive(&mut stream.recv, chunk, offset, len, &AtomicBool::new(false)).await {

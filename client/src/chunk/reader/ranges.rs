@@ -15,8 +15,9 @@ use dfs_rpc::RecvStream;
 use futures::future::join_all;
 use tracing::debug;
 
-use super::{Miss, Reader, receive_header, within_progress};
+use super::{Miss, PROGRESS, Reader, receive_header};
 use crate::boxed::Boxed;
+use crate::deadline::within;
 
 /// Ranges at most this far apart are read as one: the bytes between them cost less than a second look-up and hash.
 const GAP_MAX: u32 = 16 << 10;
@@ -97,7 +98,7 @@ impl Reader {
         };
         let ranges = read.ranges.clone();
         let work = move || ranges.into_iter().map_while(|(offset, len)| file.read(offset, len, None).ok()).collect();
-        if let Ok(Ok(received)) = tokio::time::timeout(super::PROGRESS, tokio::task::spawn_blocking(work)).await {
+        if let Ok(Ok(received)) = tokio::time::timeout(PROGRESS, tokio::task::spawn_blocking(work)).await {
             read.received = received;
             self.local.count_read(replica.node, read.received.iter().map(|bytes| bytes.len() as u32).sum());
         }
@@ -178,7 +179,7 @@ pub(super) async fn receive(
             let damaged = || Miss::Bad(format!("checksum mismatch in the frame at offset {}", header.offset));
             let slice = FrameSlice::new(chunk, &header, offset, end).ok_or_else(damaged)?;
             encoded.resize(slice.encoded_len(), 0);
-            within_progress(recv.read_exact(&mut encoded)).await?;
+            within(PROGRESS, recv.read_exact(&mut encoded)).await?;
             bytes.extend_from_slice(slice.verify(&encoded).ok_or_else(damaged)?);
             reached = Some(header.end());
             flows.store(true, Ordering::Relaxed);

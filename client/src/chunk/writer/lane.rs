@@ -15,6 +15,7 @@ use tracing::debug;
 use super::{ChunkListener, ChunkWriter, Shape};
 use crate::chunk::frames::{self, Frames};
 use crate::cluster::datanodes::Datanodes;
+use crate::deadline::within;
 
 /// A lane fails if it has unacknowledged bytes and makes no progress for this long. A chain gets extra time for each of
 /// its datanodes, as the datanodes do themselves, so that the one nearest to the failure reports first and names the
@@ -145,14 +146,13 @@ async fn start(
     let prompt = writer.state.lock().append.prompt(lane) as u8;
     let request = DataRequest::Append { chunk, epoch, capability, chain, prompt };
     let patience = if datanodes.health.is_suspect(head.node) { PROGRESS_SUSPECT } else { PROGRESS };
-    tokio::time::timeout(patience, async {
+    within(patience, async {
         let connection = datanodes.connect(&head).await?;
         let (mut send, recv) = connection.open_bulk().await?;
         send.send_request(&request).await?;
         Ok((connection, send, recv))
     })
     .await
-    .unwrap_or(Err(RpcError::Timeout(patience.as_millis())))
 }
 
 /// Sends the queued items. The code that receives the acknowledgements checks whether the datanode keeps up.

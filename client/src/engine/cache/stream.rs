@@ -13,6 +13,7 @@ use tracing::debug;
 
 use super::{CacheStream, MetadataCache, PAUSE};
 use crate::cluster::leader::{ATTEMPT, Group};
+use crate::deadline::within;
 use crate::engine::client::Client;
 use crate::engine::rights::{self, Recall};
 use crate::engine::{eviction, locks};
@@ -60,8 +61,7 @@ async fn follow_stream(
     session: SessionId,
 ) -> Result<(), RpcError> {
     let (leader, connection) = group.leader_connection().await?;
-    let opened = tokio::time::timeout(ATTEMPT, open(&connection, session)).await;
-    let (cache_stream, mut send, mut recv) = opened.unwrap_or(Err(RpcError::Timeout(ATTEMPT.as_millis())))?;
+    let (cache_stream, mut send, mut recv) = within(ATTEMPT, open(&connection, session)).await?;
     cache.memory.lock().clear();
     *cache.cache_stream.lock() = Some(cache_stream);
     tokio::select! {
