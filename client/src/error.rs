@@ -176,6 +176,22 @@ pub(crate) fn next_cursor<C: PartialOrd>(from: C, next: Option<C>, to: &str) -> 
     if next.as_ref().is_none_or(|next| *next > from) { Ok(next) } else { Err(unexpected_answer(to)) }
 }
 
+/// Collects a whole list, beginning at the cursor `from`. `page` sends the request `to` for one page, and returns its items
+/// and the next cursor.
+pub(crate) async fn all_pages<C: PartialOrd + Copy, T, F: Future<Output = Result<(Vec<T>, Option<C>)>>>(
+    from: C,
+    to: &str,
+    page: impl Fn(C) -> F,
+) -> Result<Vec<T>> {
+    let (mut all, mut position) = (Vec::new(), Some(from));
+    while let Some(from) = position {
+        let (items, next) = page(from).await?;
+        all.extend(items);
+        position = next_cursor(from, next, to)?;
+    }
+    Ok(all)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

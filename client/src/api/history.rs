@@ -14,7 +14,7 @@ use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId};
 use crate::api::dfs::Dfs;
 use crate::api::junctions::Paths;
 use crate::cluster::leader::ATTEMPT;
-use crate::error::{Result, expect_reply, next_cursor, unexpected_answer};
+use crate::error::{Result, all_pages, expect_reply, unexpected_answer};
 
 impl Dfs {
     /// Takes a snapshot of a directory, after all mounts have flushed. It keeps only that tree's data, and appears as
@@ -96,13 +96,11 @@ impl Dfs {
     /// The snapshots of one directory, or of all, in this handle's metadata group.
     pub async fn snapshots_in_group(&self, caller: &Caller, directory: Option<InodeId>) -> Result<Vec<Snapshot>> {
         let (first, last) = directory.map_or((InodeId::ROOT, InodeId::LAST), |directory| (directory, directory));
-        let (mut all, mut position) = (Vec::new(), Some((first, SnapshotId(0))));
-        while let Some(from) = position {
+        let page = |from| async move {
             let reply = self.client.history(caller, HistoryRequest::Snapshots { from, last }).await?;
-            let HistoryReply::Snapshots { list, next } = reply else { return Err(unexpected_answer("Snapshots")) };
-            all.extend(list);
-            position = next_cursor(from, next, "Snapshots")?;
-        }
+            expect_reply!(reply, HistoryReply::Snapshots { list, next } => (list, next), "Snapshots")
+        };
+        let mut all = all_pages((first, SnapshotId(0)), "Snapshots", page).await?;
         all.sort_by_key(|snapshot| snapshot.id);
         Ok(all)
     }
@@ -131,14 +129,11 @@ impl Dfs {
 
     /// The schedules in this handle's metadata group.
     pub async fn schedules_in_group(&self, caller: &Caller) -> Result<Vec<Schedule>> {
-        let (mut all, mut position) = (Vec::new(), Some(InodeId::ROOT));
-        while let Some(from) = position {
+        let page = |from| async move {
             let reply = self.client.history(caller, HistoryRequest::Schedules { from }).await?;
-            let HistoryReply::Schedules { list, next } = reply else { return Err(unexpected_answer("Schedules")) };
-            all.extend(list);
-            position = next_cursor(from, next, "Schedules")?;
-        }
-        Ok(all)
+            expect_reply!(reply, HistoryReply::Schedules { list, next } => (list, next), "Schedules")
+        };
+        all_pages(InodeId::ROOT, "Schedules", page).await
     }
 }
 
@@ -183,14 +178,11 @@ pub async fn rename_snapshot(dfs: &Dfs, caller: &Caller, snapshot: &Snapshot, na
 
 /// The entries of the trash that were removed from the key's subtree, each with its bin.
 pub async fn subtree_trash(dfs: &Dfs, caller: &Caller) -> Result<Vec<(InodeId, DirEntry)>> {
-    let (mut all, mut position) = (Vec::new(), Some((0, 0)));
-    while let Some(after) = position {
+    let page = |after| async move {
         let reply = dfs.client.history(caller, HistoryRequest::Trash { after }).await?;
-        let HistoryReply::Trash { list, next } = reply else { return Err(unexpected_answer("Trash")) };
-        all.extend(list);
-        position = next_cursor(after, next, "Trash")?;
-    }
-    Ok(all)
+        expect_reply!(reply, HistoryReply::Trash { list, next } => (list, next), "Trash")
+    };
+    all_pages((0, 0), "Trash", page).await
 }
 
 /// Makes all mounts flush if a side is in the present tree. Returns the number of those that did not.

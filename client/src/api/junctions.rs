@@ -21,7 +21,7 @@ use crate::api::dfs::Dfs;
 use crate::api::paths::shown;
 use crate::cluster::leader::ATTEMPT;
 use crate::deadline::Deadline;
-use crate::error::{Error, Result, expect_reply, next_cursor, unexpected_answer};
+use crate::error::{Error, Result, all_pages, expect_reply, unexpected_answer};
 
 /// Longer than the coordinator of a transaction waits for votes.
 const TRANSACTION: Duration = Duration::from_secs(45);
@@ -140,16 +140,11 @@ impl Dfs {
         if !may_have_any || !self.has_groups().await? {
             return Ok(Vec::new());
         }
-        let (mut all, mut position) = (Vec::new(), Some(JunctionId(0)));
-        while let Some(from) = position {
+        let page = |from| async move {
             let reply = Box::pin(ask(self, JunctionRequest::List { caller: caller.clone(), below, from })).await?;
-            let JunctionReply::List { list, next } = reply else {
-                return Err(unexpected_answer("the list of junctions"));
-            };
-            all.extend(list);
-            position = next_cursor(from, next, "the list of junctions")?;
-        }
-        Ok(all)
+            expect_reply!(reply, JunctionReply::List { list, next } => (list, next), "the list of junctions")
+        };
+        all_pages(JunctionId(0), "the list of junctions", page).await
     }
 
     async fn has_groups(&self) -> Result<bool> {

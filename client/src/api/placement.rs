@@ -11,7 +11,7 @@ use dfs_proto::msg::placement::{
 use dfs_proto::{ChunkId, NodeId};
 
 use crate::api::dfs::Dfs;
-use crate::error::{Result, expect_reply, next_cursor, unexpected_answer};
+use crate::error::{Result, all_pages, expect_reply, unexpected_answer};
 
 const ATTEMPT: Duration = Duration::from_secs(5);
 
@@ -27,14 +27,11 @@ impl Dfs {
     /// # Errors
     /// As [`Dfs::storage_classes`].
     pub async fn volume_labels(&self) -> Result<BTreeMap<NodeId, Vec<VolumeLabel>>> {
-        let (mut labels, mut cursor) = (BTreeMap::new(), Some(NodeId(0)));
-        while let Some(from) = cursor {
+        let page = |from| async move {
             let reply = self.ask_placement(PlacementRequest::Labels { from }).await?;
-            let PlacementReply::Labels { nodes, next } = reply else { return Err(unexpected_answer("Labels")) };
-            labels.extend(nodes);
-            cursor = next_cursor(from, next, "Labels")?;
-        }
-        Ok(labels)
+            expect_reply!(reply, PlacementReply::Labels { nodes, next } => (nodes, next), "Labels")
+        };
+        all_pages(NodeId(0), "Labels", page).await.map(BTreeMap::from_iter)
     }
 
     /// Returns why these chunks are where they are, leaving out those that do not exist.

@@ -11,7 +11,7 @@ use dfs_proto::{Caller, InodeId};
 
 use crate::api::dfs::Dfs;
 use crate::api::junctions::{Paths, is_junction};
-use crate::error::{Result, expect_reply, next_cursor, unexpected_answer};
+use crate::error::{Result, all_pages, expect_reply, unexpected_answer};
 
 /// For one attempt. The leader may wait for other clients.
 const ATTEMPT: Duration = Duration::from_secs(60);
@@ -118,14 +118,12 @@ impl Dfs {
     }
 
     async fn quota_domains_in_group(&self) -> Result<Vec<(Vec<u8>, QuotaDomain)>> {
-        let (mut found, mut next) = (Vec::new(), Some(InodeId(0)));
-        while let Some(from) = next {
+        let to = "the list of quotas and policies";
+        let page = |from| async move {
             let reply = self.admin(AdminRequest::Policy(PolicyRequest::List { from }), ATTEMPT).await?;
-            let page = expect_reply!(reply, AdminReply::QuotaDomain(page) => page, "the list of quotas and policies")?;
-            found.extend(page.directories);
-            next = next_cursor(from, page.next, "the list of quotas and policies")?;
-        }
-        Ok(found)
+            expect_reply!(reply, AdminReply::QuotaDomain(page) => (page.directories, page.next), to)
+        };
+        all_pages(InodeId(0), to, page).await
     }
 
     /// Like [`Dfs::statfs`], within the quotas that apply to an inode. [`InodeId::ROOT`] stands for [`Dfs::root`].

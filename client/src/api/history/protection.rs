@@ -14,7 +14,7 @@ use dfs_proto::{Caller, ErrorKind, InodeId};
 use crate::api::dfs::Dfs;
 use crate::api::junctions::{self, Paths};
 use crate::cluster::leader::ATTEMPT;
-use crate::error::{Error, Result, expect_reply, next_cursor, unexpected_answer};
+use crate::error::{Error, Result, all_pages, expect_reply, unexpected_answer};
 
 /// Changes a lock or a hold.
 ///
@@ -66,14 +66,11 @@ pub async fn of_listed(
 }
 
 async fn snapshots_in_group(dfs: &Dfs, caller: &Caller) -> Result<BTreeMap<SnapshotRef, Protection>> {
-    let (mut all, mut position) = (BTreeMap::new(), Some(SnapshotRef::default()));
-    while let Some(from) = position {
+    let page = |from| async move {
         let reply = ask(dfs, caller, ProtectionRequest::Snapshots { from }).await?;
-        let ProtectionReply::Snapshots { list, next } = reply else { return Err(unexpected_answer("Snapshots")) };
-        all.extend(list);
-        position = next_cursor(from, next, "Snapshots")?;
-    }
-    Ok(all)
+        expect_reply!(reply, ProtectionReply::Snapshots { list, next } => (list, next), "Snapshots")
+    };
+    all_pages(SnapshotRef::default(), "Snapshots", page).await.map(BTreeMap::from_iter)
 }
 
 /// Those of the inodes that are files with a lock or a hold, or directories above such a file in the same group.

@@ -8,7 +8,7 @@ use dfs_proto::msg::junctions::{JunctionId, JunctionReply, JunctionRequest, Targ
 use dfs_proto::{Caller, InodeId, trash};
 
 use crate::api::dfs::Dfs;
-use crate::error::{Result, next_cursor, unexpected_answer};
+use crate::error::{Result, all_pages, expect_reply};
 
 /// The junctions that one caller can reach.
 pub struct Paths {
@@ -48,14 +48,11 @@ impl Paths {
     }
 
     async fn targets(&self, handle: &Dfs) -> Result<Vec<Target>> {
-        let (mut targets, mut position) = (Vec::new(), self.is_root.then_some(JunctionId(0)));
-        while let Some(from) = position {
+        let page = |from| async move {
             let reply = super::ask(handle, JunctionRequest::Targets { from }).await?;
-            let JunctionReply::Targets { list, next } = reply else { return Err(unexpected_answer("Targets")) };
-            targets.extend(list);
-            position = next_cursor(from, next, "Targets")?;
-        }
-        Ok(targets)
+            expect_reply!(reply, JunctionReply::Targets { list, next } => (list, next), "Targets")
+        };
+        if self.is_root { all_pages(JunctionId(0), "Targets", page).await } else { Ok(Vec::new()) }
     }
 
     /// The other groups in which the caller can reach anything.
