@@ -3,7 +3,7 @@
 use dfs_proto::msg::gateway::LeaseChange;
 use dfs_proto::msg::hadoop::CallAttempt;
 use dfs_proto::msg::meta::{MetaReply, MetaRequest, Op, OpReply};
-use dfs_proto::{Caller, ErrorKind, InodeId};
+use dfs_proto::{Caller, InodeId};
 
 use crate::api::dfs::Dfs;
 use crate::api::leases::Leased;
@@ -12,16 +12,11 @@ use crate::error::{Result, unexpected_answer};
 
 /// Fences the earlier attempts at a call, and returns the reply to their last recorded change.
 pub async fn resume_call(dfs: &Dfs, call: CallAttempt) -> Result<Option<OpReply>> {
-    let (client, deadline) = (&dfs.client, dfs.client.deadline());
-    loop {
-        let session = client.session(deadline).await?.id();
-        match client.group.call(&MetaRequest::ResumeCall { session, call }, ATTEMPT, deadline).await {
-            Ok(MetaReply::Mutated(reply)) => return Ok(Some(reply)),
-            Ok(MetaReply::Done) => return Ok(None),
-            Ok(_) => return Err(unexpected_answer("ResumeCall")),
-            Err(failed) if failed.error.kind == ErrorKind::SessionExpired => client.session_expired(session),
-            Err(failed) => return Err(failed.error),
-        }
+    let request = |session| MetaRequest::ResumeCall { session, call };
+    match dfs.client.call_in_session(request, ATTEMPT, dfs.client.deadline()).await? {
+        MetaReply::Mutated(reply) => Ok(Some(reply)),
+        MetaReply::Done => Ok(None),
+        _ => Err(unexpected_answer("ResumeCall")),
     }
 }
 

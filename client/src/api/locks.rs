@@ -256,9 +256,7 @@ impl Dfs {
     /// `Timeout` if the lease may have expired and the leader does not answer.
     pub async fn holds_session(&self, session: SessionId) -> Result<bool> {
         let dfs = self.of_session(session);
-        let Some(current) = dfs.client.sessions.current().filter(|current| current.id() == session) else {
-            return Ok(false);
-        };
+        let Some(current) = dfs.client.sessions.get(session) else { return Ok(false) };
         if current.lease_lasts() {
             return Ok(true);
         }
@@ -281,7 +279,7 @@ impl Dfs {
     }
 
     pub(super) fn current(&self, session: SessionId) -> Result<Arc<Session>> {
-        self.client.sessions.current().filter(|current| current.id() == session).ok_or_else(lost)
+        self.client.sessions.get(session).ok_or_else(lost)
     }
 
     /// Locks the file's lock table for this caller. `None` if the client neither gets delegations nor reclaims locks.

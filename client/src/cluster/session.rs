@@ -214,6 +214,11 @@ impl Sessions {
         self.current.lock().clone()
     }
 
+    /// The current session, if it has this ID.
+    pub fn get(&self, id: SessionId) -> Option<Arc<Session>> {
+        self.current().filter(|current| current.id() == id)
+    }
+
     /// Returns the session, and opens one if there is none. The flag is `true` if this call has opened it.
     pub async fn ensure(&self, deadline: Deadline) -> Result<(Arc<Session>, bool)> {
         if let Some(session) = self.current() {

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use dfs_proto::msg::calls::Call;
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Op, OpReply, Query};
 use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::{Caller, ErrorKind, RequestId, SessionId};
@@ -208,6 +209,22 @@ impl Client {
         Ok(session)
     }
 
+    /// Sends the request that `request` builds for the session, and repeats it in a new session if that one has expired.
+    pub async fn call_in_session<C: Call>(
+        self: &Arc<Self>,
+        request: impl Fn(SessionId) -> C,
+        attempt: Duration,
+        deadline: Deadline,
+    ) -> Result<C::Reply> {
+        loop {
+            let session = self.session(deadline).await?.id();
+            match self.group.call(&request(session), attempt, deadline).await {
+                Err(failed) if failed.error.kind == ErrorKind::SessionExpired => self.session_expired(session),
+                reply => return Ok(reply?),
+            }
+        }
+    }
+
     /// Applies a change of the namespace exactly once. If the session expired before anything was sent, the client uses
     /// a new one.
     pub fn mutate<'a>(self: &'a Arc<Self>, caller: &'a Caller, op: Op) -> Boxed<'a, Result<OpReply>> {
@@ -407,9 +424,7 @@ impl Client {
     /// that is neither committed nor journaled. Files get new grants when they need them.
     pub fn session_expired(self: &Arc<Self>, session: SessionId) {
         let _dropping = self.losses.dropping.lock();
-        if let Some(current) =
-            self.sessions.current().filter(|current| current.id() == session && self.losses.is_mount())
-        {
+        if let Some(current) = self.sessions.get(session).filter(|_| self.losses.is_mount()) {
             self.expire_and_replay(&current);
         } else if self.sessions.forget(session) {
             self.cache.session_over();
@@ -500,7 +515,7 @@ pub(super) async fn keep_alive(client: Weak<Client>, session: Arc<Session>) {
     loop {
         pause(period, ticks).await;
         let Some(client) = client.upgrade() else { return };
-        if client.sessions.current().is_none_or(|current| current.id() != session.id()) {
+        if client.sessions.get(session.id()).is_none() {
             return;
         }
         match client.sessions.renew(&session).await {

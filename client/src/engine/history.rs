@@ -12,7 +12,7 @@ use crate::cluster::hadoop::mark_history;
 use crate::cluster::leader::ATTEMPT;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
-use crate::error::{Error, Result, expect_reply, unexpected_answer};
+use crate::error::{Error, Result, expect_reply};
 
 /// The leader waits up to ten seconds for mounts to flush.
 const FLUSH_ATTEMPT: Duration = Duration::from_secs(15);
@@ -44,17 +44,10 @@ impl Client {
             };
             self.send_queued().await?;
             let request = mark_history(request);
-            loop {
-                let session = self.session(deadline).await?.id();
-                let request =
-                    MetaRequest::History { session, caller: caller.clone(), request: Box::new(request.clone()) };
-                match self.group.call(&request, attempt, deadline).await {
-                    Ok(MetaReply::History(reply)) => return Ok(*reply),
-                    Ok(_) => return Err(unexpected_answer("History")),
-                    Err(failed) if failed.error.kind == ErrorKind::SessionExpired => self.session_expired(session),
-                    Err(failed) => return Err(failed.error),
-                }
-            }
+            let request =
+                |session| MetaRequest::History { session, caller: caller.clone(), request: Box::new(request.clone()) };
+            let reply = self.call_in_session(request, attempt, deadline).await?;
+            expect_reply!(reply, MetaReply::History(reply) => *reply, "History")
         })
     }
 

@@ -297,20 +297,12 @@ impl Client {
     }
 
     pub async fn ask_about_quotas(self: &Arc<Self>, caller: &Caller, request: QuotaRequest) -> Result<QuotaReply> {
-        let deadline = self.deadline();
         // The leader of a junction's group waits until group 0 knows the restored keys.
         let may_wait = matches!(&request, QuotaRequest::RestoreSettings { pairs, .. }
             if pairs.iter().any(|(_, target)| !GroupId::of_inode(*target).is_first()));
         let attempt = if may_wait { 3 * ATTEMPT } else { ATTEMPT };
-        loop {
-            let session = self.session(deadline).await?.id();
-            let request = calls::Quota { session, caller: caller.clone(), request: request.clone() };
-            match self.group.call(&request, attempt, deadline).await {
-                Ok(reply) => return Ok(reply),
-                Err(failed) if failed.error.kind == ErrorKind::SessionExpired => self.session_expired(session),
-                Err(failed) => return Err(failed.error),
-            }
-        }
+        let request = |session| calls::Quota { session, caller: caller.clone(), request: request.clone() };
+        self.call_in_session(request, attempt, self.deadline()).await
     }
 
     /// As `query_when_sent`, for the quotas of owners.

@@ -136,7 +136,7 @@ impl Client {
         let reply = self.mutate_in(session, &Caller::ROOT, Op::Delegate(Box::new(request)), Deadline::NEVER).await;
         let (mut state, is_granted) = (self.delegated.state.write(), reply.is_ok());
         // Checked under the lock, which the end of the session takes afterwards.
-        let is_current = self.sessions.current().is_some_and(|current| current.id() == session.id());
+        let is_current = self.sessions.get(session.id()).is_some();
         let reply = reply.map(|reply| match reply {
             OpReply::Delegated(delegation) => OpReply::DelegatedWithXattrs(delegation, Vec::new(), Vec::new()),
             reply => reply,

@@ -180,7 +180,7 @@ impl Client {
     ) -> Result<OpReply> {
         let lost =
             || Error::new(ErrorKind::SessionExpired, "the session expired before its namespace changes were sent");
-        let Some(session) = self.sessions.current().filter(|current| current.id() == owner) else {
+        let Some(session) = self.sessions.get(owner) else {
             // Waits for the task that is ending the session, which may be about to take the queue.
             self.session_expired(owner);
             self.delegated.session_over(owner, &lost());

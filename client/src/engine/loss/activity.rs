@@ -4,10 +4,10 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use dfs_proto::SessionId;
 use dfs_proto::msg::calls;
 use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::msg::mounts::MountState;
-use dfs_proto::{ErrorKind, SessionId};
 use dfs_rpc::Moment;
 use parking_lot::Mutex;
 use tracing::debug;
@@ -107,13 +107,8 @@ async fn wake(client: &Arc<Client>) -> Result<()> {
     let (activity, deadline) = (&client.losses.activity, client.deadline());
     let _waking = deadline.bound("waiting for the leader", activity.waking.lock()).await?;
     while activity.state.lock().may_seem_idle {
-        let session = client.session(deadline).await?.id();
-        let request = activity.state.lock().report(session, false);
-        match client.group.call(&request, ATTEMPT, deadline).await {
-            Err(failed) if failed.error.kind == ErrorKind::SessionExpired => client.session_expired(session),
-            Err(failed) => return Err(failed.error),
-            Ok(_) => activity.state.lock().may_seem_idle = false,
-        }
+        client.call_in_session(|session| activity.state.lock().report(session, false), ATTEMPT, deadline).await?;
+        activity.state.lock().may_seem_idle = false;
     }
     activity.state.lock().admitted += 1;
     Ok(())

@@ -103,7 +103,7 @@ async fn serve(weak: &Weak<Client>) -> Result<()> {
         while let Some(message) = recv.recv_optional().await? {
             heard.store(true, Ordering::Relaxed);
             let client = upgrade(weak)?;
-            if client.sessions.current().is_none_or(|current| current.id() != session) {
+            if client.sessions.get(session).is_none() {
                 break;
             }
             receive(&client, stream, message);

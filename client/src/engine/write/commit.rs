@@ -212,7 +212,7 @@ impl Client {
             }
         }
         let mut appends = self.writes.committer.appends.lock();
-        if self.sessions.current().is_none_or(|now| now.id() != session.id()) {
+        if self.sessions.get(session.id()).is_none() {
             // These appends were not in the queue when the end of the session failed the others.
             for append in left {
                 let _ = append.reply.send(Err(session_lost()));

@@ -294,7 +294,7 @@ impl Steps for SizeReturn {
                     return Ok(());
                 }
             }
-            if client.sessions.current().is_none_or(|current| current.id() != session.id()) {
+            if client.sessions.get(session.id()).is_none() {
                 return Err(session_lost());
             }
             client.commit_soon();
