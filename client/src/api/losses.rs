@@ -62,13 +62,13 @@ pub async fn replay_kept(dfs: &Dfs, created: Timestamp) {
 
 /// Stores what an earlier mount leaves while this one is running: a mount's process outlives its unmount.
 pub fn watch_for_kept(dfs: &Dfs, created: Timestamp) {
-    let (dfs, stopped) = (dfs.clone(), dfs.client.stopped.clone());
-    tokio::spawn(stopped.run_until_cancelled_owned(async move {
+    let watcher = dfs.clone();
+    dfs.client.spawn(async move {
         loop {
             tokio::time::sleep(KEPT_POLL).await;
-            begin_replays(&dfs, created, false).await;
+            begin_replays(&watcher, created, false).await;
         }
-    }));
+    });
 }
 
 async fn begin_replays(dfs: &Dfs, created: Timestamp, delays_calls: bool) {

@@ -214,8 +214,7 @@ impl Dfs {
         router.has_groups.store(true, Ordering::Relaxed);
         router.handles[group_of(&namenodes).index()].get_or_init(|| {
             if router.handles.iter().all(|handle| handle.get().is_none()) {
-                let watch = watch_removals(Arc::downgrade(&self.client), Arc::downgrade(router));
-                tokio::spawn(self.client.stopped.clone().run_until_cancelled_owned(watch));
+                self.client.spawn(watch_removals(Arc::downgrade(&self.client), Arc::downgrade(router)));
             }
             let client = self.client.for_group(namenodes);
             setups.iter().for_each(|(_, setup)| setup(&client));

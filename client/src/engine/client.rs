@@ -173,6 +173,11 @@ impl Client {
         self.datanodes.pool.close_unused(DATANODE_UNUSED);
     }
 
+    /// Runs `task` in the background, until the client is shut down or dropped.
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        tokio::spawn(self.stopped.clone().run_until_cancelled_owned(task));
+    }
+
     pub fn deadline(&self) -> Deadline {
         Deadline::of(&self.options)
     }

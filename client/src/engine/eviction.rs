@@ -19,9 +19,9 @@ const POLL: Duration = Duration::from_millis(20);
 
 pub(crate) fn leave_soon(client: &Arc<Client>, session: SessionId) {
     warn!(%session, "an administrator is evicting this session; its locks will be lost");
-    let (client, stopped) = (client.clone(), client.stopped.clone());
-    tokio::spawn(async move {
-        if let Some(Err(error)) = stopped.run_until_cancelled(leave(&client, session)).await {
+    let evicted = client.clone();
+    client.spawn(async move {
+        if let Err(error) = leave(&evicted, session).await {
             debug!(%session, %error, "failed to confirm the eviction; the session will expire");
         }
     });

@@ -69,8 +69,7 @@ impl Client {
 
     /// Starts the sending task. Must be called within a tokio runtime.
     pub(crate) fn start_sending_names(self: &Arc<Self>) {
-        let (client, stopped) = (Arc::downgrade(self), self.stopped.clone());
-        tokio::spawn(async move { stopped.run_until_cancelled(keep_sending(client)).await });
+        self.spawn(keep_sending(Arc::downgrade(self)));
     }
 
     /// Sends one batch of the changes up to this position. Returns `false` if there were none.
@@ -215,8 +214,8 @@ impl Client {
     pub(crate) fn store_all_soon(self: &Arc<Self>, session: SessionId, number: u64) {
         self.quotas.outdate();
         self.delegated.journal.record_flush(number);
-        let (client, stopped) = (self.clone(), self.stopped.clone());
-        let store = async move {
+        let client = self.clone();
+        self.spawn(async move {
             let deadline = Deadline::after(client.options.op_deadline);
             if client.store_all_by(deadline).await
                 && let Err(failed) =
@@ -224,8 +223,7 @@ impl Client {
             {
                 debug!(%session, error = %failed.error, "failed to confirm to the leader that all changes are stored");
             }
-        };
-        tokio::spawn(async move { stopped.run_until_cancelled(store).await });
+        });
     }
 
     /// Stores the changes made so far, and returns whether it succeeded.

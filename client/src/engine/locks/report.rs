@@ -60,15 +60,14 @@ pub(crate) fn introduce_again(client: &Arc<Client>, session: SessionId) {
 }
 
 pub(crate) fn send_soon(client: &Arc<Client>, session: SessionId, only: Option<InodeId>) {
-    let (client, stopped) = (client.clone(), client.stopped.clone());
-    let send = async move {
-        let report = compose(&client, session, only).await;
+    let reporter = client.clone();
+    client.spawn(async move {
+        let report = compose(&reporter, session, only).await;
         let request = ClientsRequest::ReportLocks { session, report };
-        if let Err(failed) = client.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await {
+        if let Err(failed) = reporter.group.call(&request, ATTEMPT, Deadline::after(ATTEMPT)).await {
             debug!(error = %failed.error, "failed to report the users of locks");
         }
-    };
-    tokio::spawn(async move { stopped.run_until_cancelled(send).await });
+    });
 }
 
 async fn compose(client: &Client, session: SessionId, only: Option<InodeId>) -> LockReport {

@@ -84,8 +84,7 @@ pub(crate) fn track(client: &Arc<Client>) {
     let mut state = client.losses.activity.state.lock();
     // The process before this one may have reported the same session as idle.
     (state.is_tracked, state.may_seem_idle) = (true, true);
-    let (weak, stopped) = (Arc::downgrade(client), client.stopped.clone());
-    tokio::spawn(async move { stopped.run_until_cancelled(keep_reporting(weak)).await });
+    client.spawn(keep_reporting(Arc::downgrade(client)));
 }
 
 pub(crate) async fn begin_change(client: &Arc<Client>) -> Result<Change> {

@@ -46,16 +46,15 @@ impl Client {
 
     /// Reports all readers in the background. After a failure, the session's next renewal tries again for the `noted` files.
     pub(crate) fn report_readers_soon(self: &Arc<Self>, session: SessionId, noted: Vec<InodeId>) {
-        let (client, stopped) = (self.clone(), self.stopped.clone());
-        let report = async move {
+        let client = self.clone();
+        self.spawn(async move {
             let readers = &client.open_files.readers;
             let Ok(_alone) = readers.reporting.try_lock() else { return client.record_presumed_writers(&noted) };
             if let Err(error) = client.report_readers(session).await {
                 debug!(%error, "failed to report the files that are open only for reading");
                 readers.unreported.lock().extend(noted);
             }
-        };
-        tokio::spawn(async move { stopped.run_until_cancelled(report).await });
+        });
     }
 
     async fn report_readers(&self, session: SessionId) -> Result<()> {

@@ -216,8 +216,7 @@ impl Client {
 
     /// Starts the task that reports closed files. Must be called within a tokio runtime.
     pub(crate) fn start_reporting(self: &Arc<Self>) {
-        let (client, stopped) = (Arc::downgrade(self), self.stopped.clone());
-        tokio::spawn(async move { stopped.run_until_cancelled(report(client)).await });
+        self.spawn(report(Arc::downgrade(self)));
     }
 
     /// Tells the leader which files are closed. It runs as a task, because opens wait until it has ended.

@@ -35,8 +35,7 @@ pub(crate) fn start(client: &Arc<Client>, kernel: Arc<dyn KernelFiles>) {
     }
     // An earlier worker has opened them.
     client.files.open_inodes().into_iter().for_each(|inode| client.tokens.doubt_open(inode));
-    let (weak, stopped) = (Arc::downgrade(client), client.stopped.clone());
-    tokio::spawn(async move { stopped.run_until_cancelled(keep_connected(weak)).await });
+    client.spawn(keep_connected(Arc::downgrade(client)));
 }
 
 /// Claims the tokens of open files. The caller holds `OpenFiles::reporting`, so no report of a close crosses the claim.
