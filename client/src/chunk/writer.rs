@@ -265,8 +265,6 @@ impl ChunkWriter {
         let late = Instant::now() + SYNC_PATIENCE;
         loop {
             let progress = self.progress.notified();
-            tokio::pin!(progress);
-            progress.as_mut().enable();
             let ask = {
                 let mut state = self.state.lock();
                 if done(&state.append) {

@@ -381,10 +381,8 @@ impl Client {
                     false => Admission::default(),
                 };
                 admission.needs_leader |= needs_leader;
-                let progress = self.delegated.progress.notified();
-                tokio::pin!(progress);
                 // Register first, so that no notification is missed.
-                progress.as_mut().enable();
+                let progress = self.delegated.progress.notified();
                 let losses = self.delegated.losses();
                 let decided = self.decide_locally(caller, op, admission);
                 match decided {

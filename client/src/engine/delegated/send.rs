@@ -37,8 +37,6 @@ impl Client {
     pub(super) async fn sent(self: &Arc<Self>, position: u64, mut deadline: Deadline) -> Result<()> {
         loop {
             let progress = self.delegated.progress.notified();
-            tokio::pin!(progress);
-            progress.as_mut().enable();
             if self.delegated.state.read().sent() >= position {
                 return Ok(());
             }

@@ -12,7 +12,7 @@ use tokio::sync::oneshot;
 use crate::boxed::Boxed;
 use crate::chunk::writer::{Owner, Piece, Stored};
 use crate::clock::now;
-use crate::deadline::{Deadline, timed_out};
+use crate::deadline::Deadline;
 use crate::engine::client::Client;
 use crate::engine::delegated::syncs;
 use crate::engine::tokens;
@@ -276,8 +276,6 @@ impl Client {
         let mut least = None;
         loop {
             let progress = file.progress.notified();
-            tokio::pin!(progress);
-            progress.as_mut().enable();
             let commit = {
                 let mut inner = file.inner.lock();
                 if let Some(error) = inner.failures.since(failures) {
@@ -296,9 +294,7 @@ impl Client {
             if commit {
                 self.writes.committer.kick();
             }
-            if deadline.bound(what, progress).await.is_err() {
-                return Err(timed_out(what));
-            }
+            deadline.bound(what, progress).await?;
         }
     }
 

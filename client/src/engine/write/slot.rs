@@ -49,8 +49,6 @@ impl Slot {
     pub async fn close_when_uploaded(&self, file: &FileState) {
         loop {
             let progress = file.progress.notified();
-            tokio::pin!(progress);
-            progress.as_mut().enable();
             {
                 let inner = file.inner.lock();
                 if inner.handles > 0 {
