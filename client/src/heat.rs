@@ -14,21 +14,22 @@ const SPELL: Duration = Duration::from_secs(2);
 /// The highest threshold.
 const WANTED_MAX: u32 = 4096;
 
+/// `LEAST` is the initial threshold: the number of operations within one window.
 #[derive(Debug)]
-pub(crate) struct Heat {
-    least: u32,
+pub(crate) struct Heat<const LEAST: u32> {
     wanted: u32,
     /// The number of operations in the current window.
     count: u32,
     spell: Option<Instant>,
 }
 
-impl Heat {
-    /// `least` is the initial threshold: the number of operations within one window.
-    pub fn new(least: u32) -> Heat {
-        Heat { least, wanted: least, count: 0, spell: None }
+impl<const LEAST: u32> Default for Heat<LEAST> {
+    fn default() -> Self {
+        Heat { wanted: LEAST, count: 0, spell: None }
     }
+}
 
+impl<const LEAST: u32> Heat<LEAST> {
     /// Counts an operation. Returns whether the threshold is reached.
     pub fn rises(&mut self, now: Instant) -> bool {
         if self.spell.is_none_or(|spell| now.saturating_duration_since(spell) >= SPELL) {
@@ -42,7 +43,7 @@ impl Heat {
     /// threshold rises.
     pub fn ended(&mut self, spared: u32) {
         let was_worth_it = spared >= 4 * self.wanted;
-        self.wanted = if was_worth_it { self.least } else { (2 * self.wanted).min(WANTED_MAX) };
+        self.wanted = if was_worth_it { LEAST } else { (2 * self.wanted).min(WANTED_MAX) };
         self.restart();
     }
 
@@ -60,7 +61,7 @@ mod tests {
 
     #[test]
     fn operations_far_from_each_other_are_never_enough() {
-        let (mut heat, start) = (Heat::new(LEAST), Instant::now());
+        let (mut heat, start) = (Heat::<LEAST>::default(), Instant::now());
         let at = |number: u32| start + SPELL / 2 * number;
         assert!((0..100).all(|number| !heat.rises(at(number))), "one a second is not often");
         let now = at(200);
@@ -69,8 +70,8 @@ mod tests {
 
     #[test]
     fn what_was_given_up_soon_is_got_later_and_later() {
-        let (mut heat, now) = (Heat::new(LEAST), Instant::now());
-        let until_worth_while = |heat: &mut Heat| (1..).find(|_| heat.rises(now)).unwrap();
+        let (mut heat, now) = (Heat::<LEAST>::default(), Instant::now());
+        let until_worth_while = |heat: &mut Heat<LEAST>| (1..).find(|_| heat.rises(now)).unwrap();
         heat.ended(0);
         assert_eq!(until_worth_while(&mut heat), 2 * LEAST);
         heat.ended(8 * LEAST - 1);

@@ -24,7 +24,7 @@ pub struct Status {
 pub fn enable(dfs: &Dfs, directory: &Path, size_bytes: u64) {
     let client = &dfs.client;
     let key = client.key.is_restricted().then(|| client.key.tls.identity().id);
-    client.reads.disk_cache.get_or_init(|| DiskCache::new(directory, size_bytes, client.config.cluster, key));
+    client.reads.shared.disk_cache.get_or_init(|| DiskCache::new(directory, size_bytes, client.config.cluster, key));
 }
 
 impl Status {
@@ -34,7 +34,7 @@ impl Status {
             let evicted = cache.evicted_up_to().duration_since(UNIX_EPOCH).unwrap_or_default().as_nanos();
             format!("{} {} {evicted}", cache.kept_bytes(), cache.unstored_bytes()).into_bytes()
         };
-        dfs.client.reads.disk_cache.get().map(encode).unwrap_or_default()
+        dfs.client.reads.shared.disk_cache.get().map(encode).unwrap_or_default()
     }
 
     /// `None` if the mount has no cache.

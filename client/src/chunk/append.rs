@@ -17,7 +17,7 @@ use dfs_proto::limits::{CHUNK_FRAMES_MAX, CHUNK_MAX, FRAME_MAX};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub(crate) struct PieceId(pub u64);
 
-#[derive(Debug)]
+#[derive(Default, Debug)]
 pub(crate) struct AppendState {
     lanes: Vec<LaneState>,
     /// The indexes of the lanes, in the order in which they are asked to sync.
@@ -43,7 +43,7 @@ pub(crate) struct AppendState {
     end: Option<End>,
 }
 
-#[derive(Debug)]
+#[derive(Default, Debug)]
 struct LaneState {
     nodes: Vec<NodeId>,
     /// How many of the lane's datanodes, from the first on, sync when asked. This is at most `required`, so the client
@@ -79,24 +79,13 @@ pub(crate) struct Settled {
 impl AppendState {
     pub fn new(lanes: Vec<Vec<NodeId>>, required: usize) -> AppendState {
         let counted = lanes.concat();
-        let new = |nodes: Vec<NodeId>| {
-            let prompt = nodes.len().min(required);
-            LaneState { nodes, prompt, written: 0, synced: 0, sync_wanted: 0, failed: false, silent: false }
-        };
+        let new = |nodes: Vec<NodeId>| LaneState { prompt: nodes.len().min(required), nodes, ..LaneState::default() };
         AppendState {
             order: (0..lanes.len()).collect(),
             lanes: lanes.into_iter().map(new).collect(),
             required,
             counted,
-            next: 0,
-            frames: 0,
-            pieces: VecDeque::new(),
-            last_piece: 0,
-            acked: 0,
-            durable: 0,
-            acknowledged: (0, Vec::new()),
-            closing: false,
-            end: None,
+            ..AppendState::default()
         }
     }
 

@@ -68,6 +68,7 @@ impl From<RpcError> for Miss {
 }
 
 /// A round over all replicas in which none delivered everything.
+#[derive(Default)]
 pub(crate) struct Round {
     pub all_bad: bool,
     pub outdated: bool,
@@ -82,8 +83,7 @@ pub(crate) struct Round {
 
 impl Round {
     fn outdated(reason: &str) -> Round {
-        let (front, bad) = (Bytes::new(), Vec::new());
-        Round { all_bad: false, outdated: true, cut_short: false, last: reason.into(), front, bad }
+        Round { outdated: true, last: reason.into(), ..Round::default() }
     }
 }
 
@@ -139,14 +139,7 @@ impl Reader {
         if let Some(bytes) = self.local.read_cached(location, extent) {
             return Ok(bytes);
         }
-        let mut round = Round {
-            all_bad: true,
-            outdated: false,
-            cut_short: false,
-            last: "the chunk has no replicas".into(),
-            front: Bytes::new(),
-            bad: Vec::new(),
-        };
+        let mut round = Round { all_bad: true, last: "the chunk has no replicas".into(), ..Round::default() };
         let Some(capability) = &location.capability else {
             return Err(Round::outdated("the client has no read capability for the chunk"));
         };

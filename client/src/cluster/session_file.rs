@@ -20,6 +20,7 @@ use tracing::debug;
 
 use crate::recorder::{Fact, Recorded, Recorder};
 
+#[derive(Default)]
 pub(crate) struct SessionFiles {
     folder: Option<PathBuf>,
     /// The prefix of the file names. It identifies the certificate, because only the certificate that opened a session
@@ -39,13 +40,7 @@ pub(crate) struct SessionFile {
 
 impl SessionFiles {
     pub fn new(folder: Option<PathBuf>, me: &PeerIdentity) -> SessionFiles {
-        SessionFiles {
-            folder,
-            whose: format!("{}-{}-", me.cluster, me.id.0),
-            own: Mutex::default(),
-            recorder: Recorder::default(),
-            last: Mutex::default(),
-        }
+        SessionFiles { folder, whose: format!("{}-{}-", me.cluster, me.id.0), ..SessionFiles::default() }
     }
 
     /// Records that this is now the only session of this process.

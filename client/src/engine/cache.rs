@@ -39,6 +39,7 @@ use xattrs::Fact;
 /// The pause before the client reopens the stream.
 const PAUSE: Duration = Duration::from_millis(200);
 
+#[derive(Default)]
 pub(crate) struct MetadataCache {
     memory: Mutex<Memory>,
     /// The stream on which the session receives invalidations, if there is one.
@@ -63,19 +64,6 @@ struct CacheStream {
 }
 
 impl MetadataCache {
-    pub fn new() -> MetadataCache {
-        MetadataCache {
-            memory: Mutex::new(Memory::new()),
-            cache_stream: Mutex::new(None),
-            is_settling: AtomicBool::new(false),
-            wanted: Notify::new(),
-            broken: Notify::new(),
-            kernel_leases: Arc::default(),
-            paths: AtomicBool::new(false),
-            has_stream_task: AtomicBool::new(false),
-        }
-    }
-
     pub fn caches_paths(&self) -> bool {
         self.paths.load(Ordering::SeqCst)
     }
@@ -589,7 +577,7 @@ mod tests {
     #[test]
     fn a_change_without_a_known_outcome_suspends_the_cache() {
         for is_in_doubt in [false, true] {
-            let cache = MetadataCache::new();
+            let cache = MetadataCache::default();
             let op = Op::Rmdir { parent: InodeId::ROOT, name: Name::new(b"dir".to_vec()).unwrap() };
             let mut changing = cache.changing(&op);
             changing.in_doubt = is_in_doubt.then_some(RequestId { session: SessionId(1), number: 1 });

@@ -101,7 +101,7 @@ impl Client {
 
     /// A client of another metadata group. It shares this one's sockets, rate limits, read-ahead budget and local cache.
     pub fn for_group(&self, namenodes: Vec<NodeAddr>) -> Arc<Client> {
-        let (config, shared) = (ClusterConfig { namenodes, ..self.config.clone() }, self.reads.shared());
+        let (config, shared) = (ClusterConfig { namenodes, ..self.config.clone() }, self.reads.shared.clone());
         Client::start(
             &config,
             self.options.clone(),
@@ -141,12 +141,12 @@ impl Client {
             rights,
             epochs: Epochs::default(),
             writes: Writes::new(&options),
-            losses: Losses::new(),
+            losses: Losses::default(),
             quotas: Quotas::default(),
             removals: Removals::default(),
             early_records: Default::default(),
             reads: Reads::new(shared, Reader::new(datanodes.clone(), group.clone())),
-            cache: Arc::new(MetadataCache::new()),
+            cache: Arc::default(),
             // Delegations need the invalidation stream, on which the leader recalls them.
             delegated: DelegatedTree::new(options.write_behind && options.cache_metadata),
             ticks: Ticks::start(),

@@ -42,6 +42,7 @@ use acquire::Lookups;
 pub(crate) use queue::{InodeState, Unsent};
 use state::{Answered, Decided, Opens, State};
 
+#[derive(Default)]
 pub(crate) struct DelegatedTree {
     /// Whether the client asks for the delegation of the directories that it creates.
     wanted: bool,
@@ -113,19 +114,7 @@ pub(crate) enum Change {
 
 impl DelegatedTree {
     pub fn new(wanted: bool) -> Arc<DelegatedTree> {
-        Arc::new(DelegatedTree {
-            wanted,
-            state: RwLock::default(),
-            reserving: tokio::sync::Mutex::default(),
-            acquiring: Arc::default(),
-            lookups: Mutex::default(),
-
-            work: Notify::new(),
-            queued: Notify::new(),
-            filling_up: Notify::new(),
-            progress: Notify::new(),
-            journal: journal::SessionJournal::new(),
-        })
+        Arc::new(DelegatedTree { wanted, ..DelegatedTree::default() })
     }
 
     /// Whether this client uses delegations.

@@ -94,6 +94,7 @@ impl Mount {
     }
 }
 
+#[derive(Default)]
 pub(crate) struct Losses {
     mount: OnceLock<Arc<Mount>>,
     /// Held from the moment at which changes are dropped until their loss or their replay is recorded. Taken before any
@@ -160,18 +161,6 @@ impl Losses {
     pub fn set_root(&self, root: InodeId) {
         if let Some(mount) = self.mount.get() {
             mount.paths.lock().root = root;
-        }
-    }
-
-    pub fn new() -> Losses {
-        Losses {
-            mount: OnceLock::new(),
-            dropping: ReentrantMutex::new(()),
-            tally: Mutex::default(),
-            replays: watch::channel(0).0,
-            abandoned: CancellationToken::new(),
-            recorder: Recorder::default(),
-            activity: activity::Activity::default(),
         }
     }
 

@@ -59,11 +59,9 @@ pub(crate) struct Reads {
     /// lost. A lost tail never comes back, so these entries cannot become stale in a way that matters.
     ends: Mutex<HashMap<ChunkId, u32>>,
     pub reader: Reader,
-    pub disk_cache: Arc<OnceLock<DiskCache>>,
+    pub shared: SharedReads,
     small_files: SmallFiles,
     fragmented: Mutex<defragment::Fragmented>,
-    /// The prefetch budget in bytes.
-    ahead: Arc<Semaphore>,
     /// The files whose atime the client must report. A task may take this lock while it holds a file's `inner`, but
     /// never the other way round.
     noted: Mutex<HashMap<InodeId, Arc<FileState>>>,
@@ -72,8 +70,10 @@ pub(crate) struct Reads {
 }
 
 /// What the clients of all metadata groups have in common.
+#[derive(Clone)]
 pub(crate) struct SharedReads {
-    disk_cache: Arc<OnceLock<DiskCache>>,
+    pub disk_cache: Arc<OnceLock<DiskCache>>,
+    /// The prefetch budget in bytes.
     ahead: Arc<Semaphore>,
 }
 
@@ -87,23 +87,18 @@ impl SharedReads {
 }
 
 impl Reads {
-    pub fn new(SharedReads { disk_cache, ahead }: SharedReads, reader: Reader) -> Reads {
+    pub fn new(shared: SharedReads, reader: Reader) -> Reads {
         Reads {
             locations: Mutex::default(),
             ends: Mutex::default(),
             reader,
-            disk_cache,
+            shared,
             small_files: SmallFiles::new(),
             fragmented: Mutex::default(),
-            ahead,
             noted: Mutex::default(),
             reporting: AtomicBool::new(false),
             unreported: Mutex::default(),
         }
-    }
-
-    pub fn shared(&self) -> SharedReads {
-        SharedReads { disk_cache: self.disk_cache.clone(), ahead: self.ahead.clone() }
     }
 
     pub fn remember(&self, location: ChunkLocation) {
@@ -283,11 +278,11 @@ impl Client {
         if start >= end
             || distance > inner.blocks.ahead_max()
             || !is_needed && inner.blocks.is_begun(index)
-            || (self.reads.ahead.available_permits() as u64) < left_free
+            || (self.reads.shared.ahead.available_permits() as u64) < left_free
         {
             return None;
         }
-        let room = self.reads.ahead.clone().try_acquire_many_owned((end - start) as u32).ok()?;
+        let room = self.reads.shared.ahead.clone().try_acquire_many_owned((end - start) as u32).ok()?;
         let (client, of) = (self.clone(), file.clone());
         let turn = inner.blocks.turn(index);
         let over = turn.end();
@@ -311,7 +306,7 @@ impl Client {
     /// Called every second.
     pub(crate) fn drop_unused_blocks(&self) {
         self.reads.small_files.expire();
-        if self.reads.ahead.available_permits() < self.options.readahead_max_bytes / 4 * 3 {
+        if self.reads.shared.ahead.available_permits() < self.options.readahead_max_bytes / 4 * 3 {
             for file in self.files.open_inodes().into_iter().filter_map(|inode| self.files.get(inode)) {
                 file.inner.lock().blocks.drop_unused(Instant::now());
             }
@@ -339,7 +334,7 @@ impl Client {
         let deadline = self.deadline();
         loop {
             let extents = self.extents(file, start, end).await?;
-            let cache = self.reads.disk_cache.get().filter(|_| !extents.is_empty());
+            let cache = self.reads.shared.disk_cache.get().filter(|_| !extents.is_empty());
             if let Some(cache) = cache
                 && let Some(bytes) = Box::pin(cache.read(&extents, start..end)).await
             {

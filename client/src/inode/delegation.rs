@@ -28,10 +28,11 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(10);
 /// Ranges of zeros that are remembered. Only the latest matter: threads extend a file slightly out of order.
 const ZERO_RANGES_MAX: usize = 64;
 
+#[derive(Default)]
 pub(crate) struct Delegation {
     /// From the grant until the return begins.
     buffering: Option<Box<Buffering>>,
-    heat: Heat,
+    heat: Heat<CALLS_MIN>,
     ended: Option<Instant>,
     refused: Option<Instant>,
     /// The last delegation saved many commits.
@@ -50,21 +51,6 @@ struct Buffering {
     last_byte: Option<(u64, Mark)>,
 }
 
-impl Default for Delegation {
-    fn default() -> Delegation {
-        let heat = Heat::new(CALLS_MIN);
-        Delegation {
-            buffering: None,
-            heat,
-            ended: None,
-            refused: None,
-            was_useful: false,
-            foreign_changes: 0,
-            held_append: None,
-        }
-    }
-}
-
 impl Delegation {
     pub fn is_buffering(&self) -> bool {
         self.buffering.is_some()
@@ -78,7 +64,7 @@ impl Delegation {
     /// Counts a call that a delegation would speed up. Returns whether to ask for one now.
     pub fn is_wanted(&mut self, now: Instant) -> bool {
         if self.ended.take_if(|ended| now.duration_since(*ended) >= BACKOFF_KEPT).is_some() {
-            self.heat = Heat::new(CALLS_MIN);
+            self.heat = Heat::default();
         }
         self.heat.rises(now) && self.refused.is_none_or(|refused| now.duration_since(refused) >= REFUSED_PAUSE)
     }

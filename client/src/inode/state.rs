@@ -470,15 +470,10 @@ pub(crate) struct ReadNote {
 }
 
 /// A file's journal, if it has one. Locked while a record is being written, and while the journal begins or ends.
+#[derive(Default)]
 pub(crate) struct Keeping {
     pub journal: Option<Journal>,
-    pub heat: Heat,
-}
-
-impl Default for Keeping {
-    fn default() -> Keeping {
-        Keeping { journal: None, heat: Heat::new(SYNCS_MIN) }
-    }
+    pub heat: Heat<SYNCS_MIN>,
 }
 
 pub(crate) struct Journal {

@@ -79,8 +79,8 @@ impl Asked {
     }
 }
 
-impl Memory {
-    pub fn new() -> Memory {
+impl Default for Memory {
+    fn default() -> Memory {
         Memory {
             attrs: HashMap::new(),
             directories: Directories::default(),
@@ -102,7 +102,9 @@ impl Memory {
             changing_names: HashMap::new(),
         }
     }
+}
 
+impl Memory {
     /// Call before a change is sent. Until `change_ended`, the cache does not answer for what the change concerns:
     /// other clients may see the change before its reply arrives, and only the reply invalidates this session's cache.
     /// Adds the names' cached targets and their directories to `concerned`.
@@ -521,7 +523,7 @@ mod tests {
 
     #[test]
     fn what_was_learned_is_believed_until_its_time_is_over_and_again_when_the_namenode_answers_again() {
-        let mut memory = Memory::new();
+        let mut memory = Memory::default();
         let asked = memory.ask(at(0));
         memory.learn_name(asked, DIR, &name("file"), Some(&attr(FILE)), at(400));
         memory.learn_name(asked, DIR, &name("nothing"), None, at(400));
@@ -538,7 +540,7 @@ mod tests {
 
     #[test]
     fn the_files_of_a_directory_are_told_unless_there_are_many() {
-        let mut memory = Memory::new();
+        let mut memory = Memory::default();
         let asked = memory.ask(at(0));
         let folder = Attr { kind: FileKind::Directory, ..attr(InodeId(9)) };
         memory.learn_name(asked, DIR, &name("file"), Some(&attr(FILE)), at(400));
@@ -550,7 +552,7 @@ mod tests {
 
     #[test]
     fn an_answer_that_was_overtaken_by_an_invalidation_is_not_learned() {
-        let mut memory = Memory::new();
+        let mut memory = Memory::default();
         let asked = memory.ask(at(0));
         memory.forget(&[FILE]);
         memory.learn_name(asked, DIR, &name("file"), Some(&attr(FILE)), at(400));
@@ -567,7 +569,7 @@ mod tests {
 
     #[test]
     fn a_directory_that_is_forgotten_takes_its_names_along() {
-        let mut memory = Memory::new();
+        let mut memory = Memory::default();
         let asked = memory.ask(at(0));
         memory.learn_name(asked, DIR, &name("file"), Some(&attr(FILE)), at(400));
         memory.learn_name(asked, DIR, &name("nothing"), None, at(400));
@@ -600,7 +602,7 @@ mod tests {
 
     #[test]
     fn what_an_own_change_was_told_is_cached() {
-        let mut memory = Memory::new();
+        let mut memory = Memory::default();
         make_directory(&mut memory);
         assert_eq!(memory.name(DIR, &name("new"), at(1)), Some(Some(&attr(NEW))));
         assert!(memory.attr(DIR, at(1)).is_some());
@@ -615,7 +617,7 @@ mod tests {
 
     #[test]
     fn an_empty_directory_is_known_whole_until_somebody_else_touches_it() {
-        let mut memory = Memory::new();
+        let mut memory = Memory::default();
         make_directory(&mut memory);
         assert_eq!(memory.name(NEW, &name("a"), at(1)), Some(None));
         assert_eq!(memory.name(NEW, &name("a"), at(400)), None, "nothing is believed for longer");
@@ -636,7 +638,7 @@ mod tests {
         memory.change_ended(&concerned);
         assert_eq!(memory.name(NEW, &name("c"), at(1)), None);
         assert_eq!(memory.name(NEW, &name("b"), at(1)), None);
-        let mut memory = Memory::new();
+        let mut memory = Memory::default();
         make_directory(&mut memory);
         memory.forget(&[NEW]);
         assert_eq!(memory.name(NEW, &name("b"), at(1)), None);
@@ -644,7 +646,7 @@ mod tests {
 
     #[test]
     fn what_was_told_and_overtaken_is_not_cached() {
-        let mut memory = Memory::new();
+        let mut memory = Memory::default();
         make_directory(&mut memory);
         let (concerned, asked) = change(&mut memory, NEW, &name("a"));
         // Another client changes the directory, either before or after the leader made the answer.
@@ -660,7 +662,7 @@ mod tests {
         assert_eq!(memory.name(NEW, &name("b"), at(1)), None);
         assert_eq!(memory.attr(NEW, at(1)), None);
         // Of two concurrent changes by this client, the later one may be answered first.
-        let mut memory = Memory::new();
+        let mut memory = Memory::default();
         make_directory(&mut memory);
         let (first, asked_first) = change(&mut memory, NEW, &name("a"));
         let (second, asked_second) = change(&mut memory, NEW, &name("b"));
@@ -683,7 +685,7 @@ mod tests {
         assert_eq!(memory.name(NEW, &name("c"), at(1)), None);
         assert_eq!(memory.attr(NEW, at(1)), None);
         // Names that were evicted must not count as absent.
-        let mut memory = Memory::new();
+        let mut memory = Memory::default();
         make_directory(&mut memory);
         let (concerned, asked) = change(&mut memory, NEW, &name("a"));
         memory.entries = ENTRIES_MAX;
@@ -693,7 +695,7 @@ mod tests {
 
     #[test]
     fn an_own_change_takes_its_names_and_leaves_the_others_of_the_directory() {
-        let mut memory = Memory::new();
+        let mut memory = Memory::default();
         let asked = memory.ask(at(0));
         memory.learn_attr(asked, &attr(DIR), at(400));
         memory.learn_name(asked, DIR, &name("new"), None, at(400));
@@ -716,7 +718,7 @@ mod tests {
 
     #[test]
     fn nothing_is_believed_of_what_a_change_under_way_may_have_changed_already() {
-        let mut memory = Memory::new();
+        let mut memory = Memory::default();
         let other = name("other");
         let learn = |memory: &mut Memory| {
             let asked = memory.ask(at(0));
@@ -749,7 +751,7 @@ mod tests {
 
     #[test]
     fn memory_is_bounded() {
-        let mut memory = Memory::new();
+        let mut memory = Memory::default();
         let asked = memory.ask(at(0));
         for number in 0..2 * ENTRIES_MAX as u64 {
             memory.learn_attr(asked, &attr(InodeId(number)), at(400));

@@ -107,7 +107,7 @@ mod tests {
     }
 
     fn cache_of(dir: Attr) -> Memory {
-        let mut memory = Memory::new();
+        let mut memory = Memory::default();
         learn_at(&mut memory, 0, "dir/file", &answer(dir));
         memory
     }

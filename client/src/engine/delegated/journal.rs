@@ -42,6 +42,7 @@ const LAG_POLL: Duration = Duration::from_millis(1);
 /// The pause after the leader has refused a journal.
 const REFUSED_PAUSE: Duration = Duration::from_secs(30);
 
+#[derive(Default)]
 pub(super) struct SessionJournal {
     /// Locked while a record is written, and while records are sent.
     current: tokio::sync::Mutex<Option<Journal>>,
@@ -50,8 +51,9 @@ pub(super) struct SessionJournal {
     pub wanted: Notify,
 }
 
+#[derive(Default)]
 struct Demand {
-    heat: Heat,
+    heat: Heat<COMMITS_MIN>,
     is_starting: bool,
     /// The journal's chunk and its replication, until the chunk is found closed.
     open: Option<(Arc<ChunkWriter>, u8)>,
@@ -88,12 +90,6 @@ impl Pending {
 }
 
 impl SessionJournal {
-    pub fn new() -> SessionJournal {
-        let demand =
-            Demand { heat: Heat::new(COMMITS_MIN), is_starting: false, open: None, saved: 0, spanning_flush: None };
-        SessionJournal { current: Default::default(), demand: Mutex::new(demand), wanted: Notify::new() }
-    }
-
     /// A snapshot of several groups would lack a record, but could have a later sync in another group.
     pub fn record_flush(&self, number: u64) {
         if number >= SPANNING_FLUSHES {

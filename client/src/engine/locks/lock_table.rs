@@ -30,7 +30,7 @@ pub(crate) struct LockTable {
     /// The session whose locks this table holds.
     session: SessionId,
     held: Vec<Held>,
-    heat: Heat,
+    heat: Heat<LOCKS_MIN>,
     /// The file is locked often enough.
     hot: bool,
     /// The outcome of some change at the leader is unknown.
@@ -66,11 +66,10 @@ impl LockTable {
     }
 
     pub fn new(session: SessionId, now: Instant) -> LockTable {
-        let heat = Heat::new(LOCKS_MIN);
         LockTable {
             session,
             held: Vec::new(),
-            heat,
+            heat: Heat::default(),
             hot: false,
             doubtful: false,
             used: now,

@@ -43,7 +43,7 @@ impl Client {
     /// Notes where the data of these files is. None of it is fetched until a program reads files close to it.
     pub(crate) fn note_opened_ahead(&self, files: &[OpenedFile]) {
         // The local cache may have the data already.
-        if self.reads.disk_cache.get().is_some() {
+        if self.reads.shared.disk_cache.get().is_some() {
             return;
         }
         let mut plan = self.reads.small_files.plan.lock();
@@ -90,7 +90,7 @@ impl Client {
 
     /// Leaves a quarter of the read-ahead budget to sequential readers.
     fn reserve_for_small_files(&self, bytes: u32) -> Option<OwnedSemaphorePermit> {
-        let budget = &self.reads.ahead;
+        let budget = &self.reads.shared.ahead;
         if budget.available_permits() < bytes as usize + self.options.readahead_max_bytes / 4 {
             return None;
         }
