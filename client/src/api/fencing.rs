@@ -15,11 +15,6 @@ const POLL: Duration = Duration::from_millis(50);
 
 /// Makes a change only while `session`, and therefore its locks, lasts. The methods of [`Dfs`] would continue in a new
 /// session. It is for clients without `write_behind`, and fails with `NoLocks` if the session has ended.
-pub async fn mutate_in_session(dfs: &Dfs, session: SessionId, caller: &Caller, op: Op) -> Result<()> {
-    qualified_in_session(dfs, session, caller, op, None).await
-}
-
-/// Like [`mutate_in_session`], with a qualifier.
 pub async fn qualified_in_session(
     dfs: &Dfs,
     session: SessionId,

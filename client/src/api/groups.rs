@@ -93,11 +93,6 @@ pub async fn of_inode(dfs: &Dfs, inode: InodeId) -> Result<GroupId> {
     Ok(dfs.at(inode).await?.group_id())
 }
 
-/// The group that calls without an inode address.
-pub fn home(dfs: &Dfs) -> GroupId {
-    dfs.group_id()
-}
-
 /// A handle of one group. It crosses no junction, and its paths begin at that group's root. It shares the session and the
 /// connections of `dfs`, so it needs no shutdown.
 pub async fn handle(dfs: &Dfs, group: GroupId) -> Result<Dfs> {

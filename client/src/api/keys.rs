@@ -7,6 +7,7 @@ use dfs_proto::msg::keys::{Expiring, KEY_PAGE_MAX, KeyInfo, KeyReply, KeyRequest
 use dfs_proto::{Caller, InodeId, NodeId, SessionId};
 
 use crate::api::dfs::Dfs;
+use crate::api::leader::ask_leader;
 use crate::clock::now;
 use crate::error::{Result, expect_reply, unexpected_answer};
 
@@ -32,7 +33,7 @@ impl Dfs {
     /// # Errors
     /// `Exists` if another key has the ID, and `InvalidArgument` if the ID or role does not fit the scope.
     pub async fn register_key(&self, key: KeyInfo) -> Result<()> {
-        self.ask_keys(KeyRequest::Register(key)).await.map(drop)
+        ask_leader(self, KeyRequest::Register(key)).await.map(drop)
     }
 
     /// Lists the recorded keys by ID. Unrestricted keys also work without a record.
@@ -40,7 +41,7 @@ impl Dfs {
         let mut keys: Vec<KeyInfo> = Vec::new();
         loop {
             let from = keys.last().map_or(NodeId(0), |key| NodeId(key.id.0.saturating_add(1)));
-            let KeyReply::Page(page) = self.ask_keys(KeyRequest::List { from }).await? else {
+            let KeyReply::Page(page) = ask_leader(self, KeyRequest::List { from }).await? else {
                 return Err(unexpected_answer("List"));
             };
             let is_last = page.len() < KEY_PAGE_MAX;
@@ -53,7 +54,7 @@ impl Dfs {
 
     /// Lists the IDs of revoked certificates, in order.
     pub async fn revoked_keys(&self) -> Result<Vec<NodeId>> {
-        expect_reply!(self.ask_keys(KeyRequest::Revoked).await?, KeyReply::Revoked(ids) => ids, "Revoked")
+        expect_reply!(ask_leader(self, KeyRequest::Revoked).await?, KeyReply::Revoked(ids) => ids, "Revoked")
     }
 
     /// Stores a renewed certificate in the cluster. Its holder fetches and installs it while it runs.
@@ -61,12 +62,12 @@ impl Dfs {
     /// # Errors
     /// `NotPermitted` if the key was revoked.
     pub async fn publish_certificate(&self, renewal: Renewal) -> Result<()> {
-        self.ask_keys(KeyRequest::Publish(renewal)).await.map(drop)
+        ask_leader(self, KeyRequest::Publish(renewal)).await.map(drop)
     }
 
     /// Returns the address from which the leader last heard each session.
     pub async fn client_addresses(&self) -> Result<Vec<(SessionId, IpAddr)>> {
-        let reply = self.ask_keys(KeyRequest::Addresses).await?;
+        let reply = ask_leader(self, KeyRequest::Addresses).await?;
         expect_reply!(reply, KeyReply::Addresses(addresses) => addresses, "Addresses")
     }
 
@@ -87,10 +88,6 @@ impl Dfs {
         all.sort_by_key(|found| (found.expires, found.id));
         all.dedup();
         all
-    }
-
-    pub(super) async fn ask_keys(&self, request: KeyRequest) -> Result<KeyReply> {
-        self.client.key.ask(request, self.client.deadline()).await
     }
 }
 

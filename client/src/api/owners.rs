@@ -6,7 +6,6 @@ use dfs_proto::msg::policy::{Policy, QuotaDomain, Usage};
 use dfs_proto::{Caller, InodeId};
 
 use crate::api::dfs::Dfs;
-use crate::api::policy::Space;
 use crate::error::{Result, next_cursor, unexpected_answer};
 
 /// Changes the limits of owners in a directory. Needs an administrator's certificate.
@@ -49,11 +48,6 @@ pub async fn limits_of(dfs: &Dfs, caller: &Caller, directory: InodeId) -> Result
 /// Whether this very directory counts by owner.
 pub async fn counts_owners(dfs: &Dfs, directory: InodeId) -> Result<bool> {
     Ok(limits_of(dfs, &Caller::ROOT, directory).await?.is_some_and(|report| report.directory == directory))
-}
-
-/// Like [`Dfs::space`], within the caller's limits too.
-pub async fn space(dfs: &Dfs, caller: &Caller, inode: InodeId) -> Result<Space> {
-    dfs.space_of(caller, inode).await
 }
 
 /// How much all limits let a file grow, up to one allowance.

@@ -131,7 +131,8 @@ impl Dfs {
         self.space_of(&Caller::ROOT, inode).await
     }
 
-    pub(crate) async fn space_of(&self, caller: &Caller, inode: InodeId) -> Result<Space> {
+    /// Like [`Dfs::space`], within the caller's limits too.
+    pub async fn space_of(&self, caller: &Caller, inode: InodeId) -> Result<Space> {
         let inode = if inode == InodeId::ROOT { self.root().await? } else { inode };
         let dfs = self.at(inode).await?;
         let cluster = dfs.statfs_of_group().await?;

@@ -45,7 +45,7 @@ impl Dfs {
         condition: Condition,
         xattrs: Vec<(XattrName, XattrValue)>,
     ) -> Result<Attr> {
-        publish_over(self, caller, file, (parent, name), (condition, None), xattrs).await
+        publish_qualified(self, caller, file, (parent, name), (condition, None), xattrs, None).await
     }
 
     /// Like [`Dfs::unlink`], but only if the name refers to `inode` and that has this [`Attr::version`].
@@ -92,19 +92,7 @@ impl Dfs {
     }
 }
 
-/// Like [`Dfs::publish`], but fails with `Exists` if it would replace a file with other permissions than the expected ones.
-pub async fn publish_over(
-    dfs: &Dfs,
-    caller: &Caller,
-    file: &File,
-    place: (InodeId, &Name),
-    condition: (Condition, Option<FilePermissions>),
-    xattrs: Vec<(XattrName, XattrValue)>,
-) -> Result<Attr> {
-    publish_qualified(dfs, caller, file, place, condition, xattrs, None).await
-}
-
-/// Like [`publish_over`] for the first file. The same command publishes and protects the second, which must be flushed.
+/// Like [`publish_qualified`] for the first file. The same command publishes and protects the second, which must be flushed.
 pub async fn publish_locked(
     dfs: &Dfs,
     caller: &Caller,
@@ -136,7 +124,8 @@ pub async fn unlink_unversioned(
     Ok(())
 }
 
-/// As [`Dfs::publish`], with a qualifier and the permissions that the replaced file must have.
+/// As [`Dfs::publish`], with a qualifier. It fails with `Exists` if it would replace a file with other permissions than
+/// the expected ones.
 pub async fn publish_qualified(
     dfs: &Dfs,
     caller: &Caller,

@@ -36,13 +36,7 @@ pub fn identity(dfs: &Dfs) -> (ClusterId, NodeId) {
     (identity.cluster, identity.id)
 }
 
-/// Makes the client record its facts. Call it before the first change.
-pub fn record_in(dfs: &Dfs, sink: &Sink) {
-    let sink = sink.clone();
-    record_by_group(dfs, move |_| sink.clone());
-}
-
-/// As [`record_in`], with a sink for each metadata group.
+/// Makes the client record its facts, with a sink for each metadata group. Call it before the first change.
 pub fn record_by_group(dfs: &Dfs, sink_of: impl Fn(GroupId) -> Sink + Send + Sync + 'static) {
     dfs.set_up("facts", move |client| connect(client, &sink_of(group_of(&client.config.namenodes))));
 }

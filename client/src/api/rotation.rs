@@ -8,6 +8,7 @@ use dfs_proto::msg::keys::{KeyReply, KeyRequest};
 use dfs_proto::msg::rotation::{PROGRESS_PAGE_MAX, Reported, RootBundle};
 
 use crate::api::dfs::Dfs;
+use crate::api::leader::ask_leader;
 use crate::error::{Result, unexpected_answer};
 
 /// A namenode that does not answer by then is left out.
@@ -15,7 +16,7 @@ const PATIENCE: Duration = Duration::from_secs(2);
 
 /// Stores the roots that all holders are to trust.
 pub async fn publish_roots(dfs: &Dfs, bundle: RootBundle) -> Result<()> {
-    dfs.ask_keys(KeyRequest::PublishRoots(bundle)).await.map(drop)
+    ask_leader(dfs, KeyRequest::PublishRoots(bundle)).await.map(drop)
 }
 
 /// Returns the authorities that each node and key has saved, and whether all running holders are among them.
@@ -41,7 +42,7 @@ async fn progress_in_group(dfs: &Dfs) -> Result<(BTreeMap<NodeId, Reported>, boo
     let (mut all, mut is_complete) = (BTreeMap::<NodeId, _>::new(), true);
     loop {
         let from = all.last_key_value().map_or(NodeId(0), |(id, _)| NodeId(id.0.saturating_add(1)));
-        let KeyReply::Progress(page) = dfs.ask_keys(KeyRequest::Progress { from }).await? else {
+        let KeyReply::Progress(page) = ask_leader(dfs, KeyRequest::Progress { from }).await? else {
             return Err(unexpected_answer("Progress"));
         };
         is_complete &= page.is_complete;

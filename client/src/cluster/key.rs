@@ -54,7 +54,7 @@ impl Key {
     }
 
     pub async fn fetch_scope(&self, deadline: Deadline) -> Result<Scope> {
-        let KeyReply::Scope(scope) = Box::pin(self.ask(KeyRequest::Scope, deadline)).await? else {
+        let KeyReply::Scope(scope) = Box::pin(self.group.call(&KeyRequest::Scope, ATTEMPT, deadline)).await? else {
             return Err(unexpected_answer("Scope"));
         };
         if matches!(scope.users, Users::Only { .. }) && self.supplementary_groups.get().is_none() {
@@ -86,9 +86,5 @@ impl Key {
         if self.group.certificate_is_due() {
             self.group.refresh_certificate(self.group.leader()).await;
         }
-    }
-
-    pub async fn ask(&self, request: KeyRequest, deadline: Deadline) -> Result<KeyReply> {
-        Ok(self.group.call(&request, ATTEMPT, deadline).await?)
     }
 }

@@ -160,7 +160,7 @@ impl Replacement {
         }
     }
 
-    /// Like `publish_over`, but the trash keeps the replaced file. For a gateway it does so as it would after a removal,
+    /// Like `publish_qualified`, but the trash keeps the replaced file. For a gateway it does so as it would after a removal,
     /// which leaves out young files.
     pub async fn publish_once(
         &self,

@@ -205,7 +205,7 @@ impl Fs {
         if inode == self.root.get() {
             let _ = Box::pin(sync_changes(&self.dfs, |_| false)).await;
         }
-        Ok(dfs_client::api::owners::space(&self.dfs, &who.caller(), inode).await?)
+        Ok(self.dfs.space_of(&who.caller(), inode).await?)
     }
 
     /// The server for which `private_acl` exists acts as root for all its users.

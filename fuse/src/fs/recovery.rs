@@ -41,13 +41,13 @@ impl Drop for Unreported<'_> {
 impl Fs {
     /// Does not contact the cluster. `recover` reports the losses in other metadata groups.
     pub fn report_crash(&self, records: &[Record]) {
-        let home = groups::home(&self.dfs);
+        let home = self.dfs.group_id();
         restart::report_crash(&self.dfs, &facts(&by_group(records, home)[&home]));
     }
 
     /// Replaces the sessions and restores the handles. Waits for the cluster for as long as the mount lasts.
     pub async fn recover(&self, records: Vec<Record>) -> dfs_client::Result<()> {
-        let parts = by_group(&records, groups::home(&self.dfs));
+        let parts = by_group(&records, self.dfs.group_id());
         let sessions = parts.values().filter_map(|records| last_session(records));
         let _protected: Vec<_> = sessions.map(|session| restart::protect_crashed(&self.dfs, session)).collect();
         let has_loss = records.iter().any(|record| matches!(record, Record::Client(_, Fact::Data(_) | Fact::Names)));
@@ -56,7 +56,7 @@ impl Fs {
     }
 
     async fn recover_group(&self, group: GroupId, records: Vec<Record>, has_loss: bool) -> dfs_client::Result<()> {
-        let is_home = group == groups::home(&self.dfs);
+        let is_home = group == self.dfs.group_id();
         let mut unreported = Unreported(&self.dfs, if is_home { Vec::new() } else { facts(&records) });
         let dfs = &retry(|| groups::handle(&self.dfs, group)).await?;
         restart::report_crash(dfs, &std::mem::take(&mut unreported.1));

@@ -39,19 +39,7 @@ pub async fn flush_writers(dfs: &Dfs, file: InodeId) -> Result<u32> {
     super::flush_for(dfs, &Caller::ROOT, None, file).await
 }
 
-/// The snapshots with a lock or a hold that the caller can reach.
-pub async fn of_snapshots(dfs: &Dfs, caller: &Caller) -> Result<BTreeMap<SnapshotRef, Protection>> {
-    let (mut all, paths) = (snapshots_in_group(dfs, caller).await?, Paths::load(dfs, caller).await?);
-    for group in paths.groups() {
-        let dfs = dfs.in_group(group).await?;
-        let own =
-            snapshots_in_group(dfs, caller).await?.into_iter().filter(|it| it.0.0 != InodeId::ROOT).collect::<Vec<_>>();
-        all.extend(paths.reachable(dfs, own, |it| it.0.0).await?);
-    }
-    Ok(all)
-}
-
-/// As [`of_snapshots`], but it asks only the groups of these snapshots.
+/// The locks and holds of these snapshots. It asks only their groups.
 pub async fn of_listed(
     dfs: &Dfs,
     caller: &Caller,

@@ -122,7 +122,7 @@ async fn hold(context: &Context, child: &mut Child, mut front: Front) -> u8 {
 
 async fn acquire(remote: &Remote, args: &Args) -> Result<Held> {
     let dfs = &remote.dfs;
-    if !groups::home(dfs).is_first() {
+    if !dfs.group_id().is_first() {
         return Err(Failure::usage("fencing tokens come from metadata group 0").hint("pass cluster.toml to --cluster"));
     }
     let wait = if args.nonblock { Some(Duration::ZERO) } else { args.wait };

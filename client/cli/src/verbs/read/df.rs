@@ -37,7 +37,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     context
         .with_remote(async |remote| {
             let inode = remote.stat(&args.path).await?.inode;
-            let mut space = dfs_client::api::owners::space(&remote.dfs, &remote.caller, inode).await?;
+            let mut space = remote.dfs.space_of(&remote.caller, inode).await?;
             let trash = DatanodeTrash::ask(&remote.dfs).await;
             let own = handle_at(&remote.dfs, inode).await?;
             let (mut classes, mut saving) = (placement::classes(&own).await, saving(&own).await);

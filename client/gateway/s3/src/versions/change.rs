@@ -1,6 +1,6 @@
 //! The steps that add a version to a key. Each leaves a valid history, so a gateway can stop after any of them.
 
-use dfs_client::api::publish::publish_over;
+use dfs_client::api::publish::publish_qualified;
 use dfs_client::proto::msg::gateway::FilePermissions;
 use dfs_client::proto::msg::meta::Op;
 use dfs_client::proto::xattr::ACCESS_ACL;
@@ -161,7 +161,7 @@ impl<'a> Change<'a> {
         Ok(below.map(|old| old.entry.record.identity()))
     }
 
-    /// Like `publish_over`, but keeps the file that it replaces. `record` is that of the new file.
+    /// Like `publish_qualified`, but keeps the file that it replaces. `record` is that of the new file.
     pub async fn publish(
         &mut self,
         caller: &Caller,
@@ -186,7 +186,7 @@ impl<'a> Change<'a> {
         self.keep_current().await?;
         let (place, condition) = ((parent, name), (actual, expected));
         let published = match self.terms.is_empty() {
-            true => publish_over(&self.store.dfs, caller, file, place, condition, xattrs).await,
+            true => publish_qualified(&self.store.dfs, caller, file, place, condition, xattrs, None).await,
             false => Box::pin(self.publish_locked(caller, (file, record), place, condition, xattrs)).await,
         };
         let attr = self.undo_if_refused(published).await?;

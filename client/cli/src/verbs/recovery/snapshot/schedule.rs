@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use dfs_client::api::groups::{handle_at, home};
+use dfs_client::api::groups::handle_at;
 use dfs_client::api::history::protection::{self, ProtectionChange, ScheduleLock};
 use dfs_client::history::{Retention, Schedule};
 use dfs_proto::InodeId;
@@ -71,7 +71,7 @@ pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
     if !schedules.is_empty() {
         super::warn_if_hidden(context, remote, path).await;
     }
-    if let Some(schedule) = schedules.first_mut().filter(|_| home(dfs) != home(&remote.dfs)) {
+    if let Some(schedule) = schedules.first_mut().filter(|_| dfs.group_id() != remote.dfs.group_id()) {
         schedule.path = super::find::below(&remote.real(path, true).await?, b"");
     }
     print(context, &schedules, &protection::of_schedules(dfs, caller).await?)

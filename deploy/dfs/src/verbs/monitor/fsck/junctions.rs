@@ -26,7 +26,7 @@ pub async fn complete(context: &Context, dfs: &Dfs, top: InodeId, report: &mut F
         check_snapshots(&tree.dfs, &[tree.group], report).await?;
         return Ok(tree.dfs.shutdown().await?);
     }
-    if top == InodeId::ROOT && groups::home(dfs).is_first() {
+    if top == InodeId::ROOT && dfs.group_id().is_first() {
         let removed = groups::removed(dfs).await?;
         if !removed.is_empty() {
             check_snapshots(dfs, &removed, report).await?;

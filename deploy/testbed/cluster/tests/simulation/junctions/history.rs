@@ -97,10 +97,9 @@ fn a_closed_directory_above_a_junction_hides_its_snapshots() {
                 !dfs.list_snapshots(&USER, Some(junction)).await?.is_empty(),
                 versions::snapshots_covering(dfs, &USER, INSIDE.as_bytes()).await?.contains(&taken),
                 !dfs.schedules(&USER).await?.is_empty(),
-                !protection::of_snapshots(dfs, &USER).await?.is_empty(),
                 dfs.read_file(&USER, "/top/j/.snapshots/s/d/in").await.is_ok(),
             ];
-            ensure!(seen == [is_visible; 6], "{seen:?}");
+            ensure!(seen == [is_visible; 5], "{seen:?}");
         }
         ensure!(kind(dfs.delete_snapshot(&ROOT, &taken).await) == Some(ErrorKind::NotPermitted));
         Ok(())

@@ -1,7 +1,7 @@
 //! A locked file, a held file and a locked S3 version, on which root tries every operation after the jump of the clocks.
 
 use anyhow::{Context, Result, ensure};
-use dfs_client::api::fencing::mutate_in_session;
+use dfs_client::api::fencing::qualified_in_session;
 use dfs_client::api::history::protection::{self, FileChange, ProtectionChange, RetentionEnd, RetentionMode};
 use dfs_client::files::reserved::{S3_HISTORY, S3_RECORD, S3_VERSION};
 use dfs_client::{
@@ -185,7 +185,7 @@ async fn try_operations(dfs: &Dfs, top: InodeId, free: InodeId, file: &(InodeId,
         );
     }
     for op in ops {
-        let outcome = mutate_in_session(dfs, session, &ROOT, op.clone()).await;
+        let outcome = qualified_in_session(dfs, session, &ROOT, op.clone(), None).await;
         ensure!(is_refused(&outcome), "{op:?} gave {outcome:?}");
     }
     ensure!(is_refused(&dfs.open(&ROOT, inode, OpenMode::WRITE).await));
