@@ -311,13 +311,9 @@ impl Dfs {
         let request = AdminRequest::TakeSnapshot { name: name.clone(), mark: rand::random() };
         // A leader that dies meanwhile sends no reply, so retry soon. The next leader recognises the request by its
         // `mark`.
-        match self
-            .admin_until(request, self.spanning_attempt(SNAPSHOT_ATTEMPT).await?, Deadline::after(SNAPSHOT))
-            .await?
-        {
-            AdminReply::SnapshotTaken { late } => Ok(late),
-            _ => Err(unexpected_answer("TakeSnapshot")),
-        }
+        let attempt = self.spanning_attempt(SNAPSHOT_ATTEMPT).await?;
+        let reply = self.client.group.call(&request, attempt, Deadline::after(SNAPSHOT)).await?;
+        expect_reply!(reply, AdminReply::SnapshotTaken { late } => late, "TakeSnapshot")
     }
 
     /// Removes a snapshot. Data that only it referenced is freed shortly afterwards.
@@ -374,10 +370,7 @@ impl Dfs {
     }
 
     pub(super) async fn admin(&self, request: AdminRequest, attempt: Duration) -> Result<AdminReply> {
-        self.admin_until(request, attempt, Deadline::after(self.client.options.op_deadline.max(attempt))).await
-    }
-
-    async fn admin_until(&self, request: AdminRequest, attempt: Duration, deadline: Deadline) -> Result<AdminReply> {
+        let deadline = Deadline::after(self.client.options.op_deadline.max(attempt));
         Ok(self.client.group.call(&request, attempt, deadline).await?)
     }
 }

@@ -45,13 +45,7 @@ impl Dfs {
     pub async fn delete_snapshot(&self, caller: &Caller, snapshot: &Snapshot) -> Result<()> {
         let (directory, change) = (snapshot.directory, SnapshotChange::Remove { snapshot: snapshot.id });
         if directory != InodeId::ROOT {
-            return self
-                .at(directory)
-                .await?
-                .client
-                .history(caller, HistoryRequest::Change { directory, change })
-                .await
-                .map(drop);
+            return self.change_snapshots(caller, directory, change).await;
         }
         // That request takes a name, which a later snapshot may have.
         let list = self.snapshots().await?.list;
@@ -110,7 +104,10 @@ impl Dfs {
     /// # Errors
     /// Those of [`Dfs::snapshot_directory`], and `InvalidArgument` if the counts exceed 512 together.
     pub async fn set_schedule(&self, caller: &Caller, directory: InodeId, retention: Retention) -> Result<()> {
-        let change = SnapshotChange::Schedule(retention);
+        self.change_snapshots(caller, directory, SnapshotChange::Schedule(retention)).await
+    }
+
+    async fn change_snapshots(&self, caller: &Caller, directory: InodeId, change: SnapshotChange) -> Result<()> {
         self.at(directory).await?.client.history(caller, HistoryRequest::Change { directory, change }).await.map(drop)
     }
 
@@ -168,12 +165,7 @@ pub fn declare_mount(dfs: &Dfs, is_writable: bool) {
 /// Renames a manual snapshot of a directory other than the root. The caller must be allowed to remove it.
 pub async fn rename_snapshot(dfs: &Dfs, caller: &Caller, snapshot: &Snapshot, name: &Name) -> Result<()> {
     let change = SnapshotChange::Rename { snapshot: snapshot.id, name: name.clone() };
-    dfs.at(snapshot.directory)
-        .await?
-        .client
-        .history(caller, HistoryRequest::Change { directory: snapshot.directory, change })
-        .await
-        .map(drop)
+    dfs.change_snapshots(caller, snapshot.directory, change).await
 }
 
 /// The entries of the trash that were removed from the key's subtree, each with its bin.

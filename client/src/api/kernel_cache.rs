@@ -7,7 +7,6 @@ use dfs_proto::msg::meta::Query;
 use dfs_proto::{Attr, InodeId, Name};
 
 use crate::api::dfs::Dfs;
-use crate::config::group_of;
 use crate::engine::kernel_cache::{Invalidator, Mark};
 
 /// The owner, the mode and the kinds of extended attributes of a busy directory, if the cache has these but [`Dfs::getattr`]
@@ -53,7 +52,7 @@ impl Dfs {
     pub fn mark(&self) -> Mark {
         let mut mark = Mark(Default::default());
         for client in self.group_clients() {
-            mark.0[group_of(&client.config.namenodes).index()] = Some(client.cache.asked());
+            mark.0[client.group_id().index()] = Some(client.cache.asked());
         }
         mark
     }

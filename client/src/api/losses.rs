@@ -8,7 +8,6 @@ use dfs_proto::{ErrorKind, InodeId, Timestamp};
 
 use crate::api::dfs::Dfs;
 use crate::api::router::group_of_session;
-use crate::config::group_of;
 use crate::engine::loss::{Mount, MountInfo};
 use crate::error::{Error, Result, expect_reply};
 
@@ -21,7 +20,7 @@ const KEPT_POLL: Duration = Duration::from_secs(3);
 /// pending changes of an expired session.
 pub fn serve_mount(dfs: &Dfs, info: MountInfo) {
     let root = info.root;
-    dfs.set_up("root", move |client| client.declaration.set_root(group_of(&client.config.namenodes), root));
+    dfs.set_up("root", move |client| client.declaration.set_root(client.group_id(), root));
     let mount = Mount::new(info);
     dfs.set_up("losses", move |client| mount.add(client));
 }

@@ -13,6 +13,7 @@ use crate::api::moved::is_removed;
 use crate::api::namespace::MakeOptions;
 use crate::error::{Error, Result};
 use crate::files::entries::Entries;
+use crate::files::replace::require_file;
 use crate::files::reserved::Purpose;
 use crate::mode::OpenMode;
 
@@ -26,7 +27,8 @@ impl Dfs {
     /// `InvalidArgument` for a relative path, `TooManySymlinks` after 40 symlinks, `NameTooLong`, `NotFound` and
     /// `NotADirectory`.
     pub async fn resolve(&self, caller: &Caller, path: impl AsRef<[u8]>) -> Result<Attr> {
-        Walker::new(self, caller, path.as_ref())?.finish(true).await
+        let path = path.as_ref();
+        self.resolve_components(caller, path, components(path)?.into(), true).await
     }
 
     /// Like [`Dfs::resolve`], but does not follow a symlink in the last component.
@@ -36,7 +38,7 @@ impl Dfs {
     pub async fn resolve_nofollow(&self, caller: &Caller, path: impl AsRef<[u8]>) -> Result<Attr> {
         let path = path.as_ref();
         // A trailing slash asks for a directory, so the symlink is followed.
-        Walker::new(self, caller, path)?.finish(path.ends_with(b"/")).await
+        self.resolve_components(caller, path, components(path)?.into(), path.ends_with(b"/")).await
     }
 
     /// Returns the directory that holds the last component of `path`, and that component, which need not exist.
@@ -45,12 +47,12 @@ impl Dfs {
     /// `InvalidArgument` if the path is `/` or ends in `..`, and the errors of [`Dfs::resolve`].
     pub async fn parent_and_name(&self, caller: &Caller, path: impl AsRef<[u8]>) -> Result<(InodeId, Name)> {
         let path = path.as_ref();
-        let mut walker = Walker::new(self, caller, path)?;
-        let Some(last) = walker.left.pop_back() else {
+        let mut left = components(path)?;
+        let Some(last) = left.pop() else {
             return Err(Error::new(ErrorKind::InvalidArgument, format!("{} does not end in a file name", shown(path))));
         };
         let name = Name::new(last).map_err(|error| Error::from(error).context(shown(path)))?;
-        let parent = walker.finish(true).await?;
+        let parent = self.resolve_components(caller, path, left.into(), true).await?;
         require_directory(&parent, path)?;
         Ok((parent.inode, name))
     }
@@ -99,14 +101,8 @@ impl Dfs {
     pub async fn open_file(&self, caller: &Caller, path: impl AsRef<[u8]>, mode: OpenMode) -> Result<File> {
         let path = path.as_ref();
         let attr = self.resolve(caller, path).await?;
-        let (kind, problem) = match attr.kind {
-            FileKind::File => {
-                return self.open(caller, attr.inode, mode).await.map_err(|error| error.context(shown(path)));
-            }
-            FileKind::Directory => (ErrorKind::IsADirectory, "is a directory"),
-            _ => (ErrorKind::InvalidArgument, "not a regular file"),
-        };
-        Err(Error::new(kind, problem).context(shown(path)))
+        require_file(&attr).map_err(|error| error.context(shown(path)))?;
+        self.open(caller, attr.inode, mode).await.map_err(|error| error.context(shown(path)))
     }
 
     /// Opens the file at `path` for writing and truncates it, or creates it with mode 0644.
@@ -150,57 +146,47 @@ impl Dfs {
         file.close().await?;
         Ok(attr)
     }
-}
 
-/// Resolves one path to an inode.
-struct Walker<'a> {
-    dfs: &'a Dfs,
-    caller: &'a Caller,
-    path: &'a [u8],
-    /// The components that remain to be resolved.
-    left: VecDeque<Vec<u8>>,
-}
-
-impl<'a> Walker<'a> {
-    fn new(dfs: &'a Dfs, caller: &'a Caller, path: &'a [u8]) -> Result<Walker<'a>> {
-        Ok(Walker { dfs, caller, path, left: components(path)?.into() })
-    }
-
-    async fn finish(mut self, follow_last: bool) -> Result<Attr> {
-        let (dfs, caller) = (self.dfs, self.caller);
-        let failed = |error: Error| error.context(shown(self.path));
-        let mut at = dfs.getattr(caller, InodeId::ROOT).await.map_err(failed)?;
+    /// Resolves the components `left` of `path`, beginning at the root.
+    async fn resolve_components(
+        &self,
+        caller: &Caller,
+        path: &[u8],
+        mut left: VecDeque<Vec<u8>>,
+        follow_last: bool,
+    ) -> Result<Attr> {
+        let failed = |error: Error| error.context(shown(path));
+        let mut at = self.getattr(caller, InodeId::ROOT).await.map_err(failed)?;
         let mut followed = 0;
-        while let Some(component) = self.left.pop_front() {
-            require_directory(&at, self.path)?;
+        while let Some(component) = left.pop_front() {
+            require_directory(&at, path)?;
             if component == b".." {
                 // One entry is enough, because each page names the parent.
-                let parent = dfs.read_dir(caller, at.inode, 0, 1, false).await.map_err(failed)?.parent;
-                at = dfs.getattr(caller, parent).await.map_err(failed)?;
+                let parent = self.read_dir(caller, at.inode, 0, 1, false).await.map_err(failed)?.parent;
+                at = self.getattr(caller, parent).await.map_err(failed)?;
                 continue;
             }
             let name = Name::new(component).map_err(|error| failed(error.into()))?;
-            let next = dfs.lookup(caller, at.inode, &name).await.map_err(failed)?;
-            if next.kind != FileKind::Symlink || (self.left.is_empty() && !follow_last) {
+            let next = self.lookup(caller, at.inode, &name).await.map_err(failed)?;
+            if next.kind != FileKind::Symlink || (left.is_empty() && !follow_last) {
                 at = next;
                 continue;
             }
             followed += 1;
             if followed > SYMLINKS_MAX {
-                let message =
-                    format!("{}: too many levels of symbolic links (more than {SYMLINKS_MAX})", shown(self.path));
+                let message = format!("{}: too many levels of symbolic links (more than {SYMLINKS_MAX})", shown(path));
                 return Err(Error::new(ErrorKind::TooManySymlinks, message));
             }
-            let target = dfs.readlink(caller, next.inode).await.map_err(failed)?;
+            let target = self.readlink(caller, next.inode).await.map_err(failed)?;
             if target.starts_with(b"/") {
-                at = dfs.getattr(caller, InodeId::ROOT).await.map_err(failed)?;
+                at = self.getattr(caller, InodeId::ROOT).await.map_err(failed)?;
             }
             for component in split(&target).rev() {
-                self.left.push_front(component);
+                left.push_front(component);
             }
         }
-        if self.path.ends_with(b"/") {
-            require_directory(&at, self.path)?;
+        if path.ends_with(b"/") {
+            require_directory(&at, path)?;
         }
         Ok(at)
     }

@@ -12,7 +12,6 @@ use serde::{Deserialize, Serialize};
 use crate::api::dfs::Dfs;
 use crate::api::file::File;
 use crate::api::groups::{address, contact};
-use crate::config::group_of;
 use crate::engine::client::Client;
 pub use crate::engine::hand_over::SavedClient;
 use crate::engine::locks::inheritance;
@@ -38,7 +37,7 @@ pub fn identity(dfs: &Dfs) -> (ClusterId, NodeId) {
 
 /// Makes the client record its facts, with a sink for each metadata group. Call it before the first change.
 pub fn record_by_group(dfs: &Dfs, sink_of: impl Fn(GroupId) -> Sink + Send + Sync + 'static) {
-    dfs.set_up("facts", move |client| connect(client, &sink_of(group_of(&client.config.namenodes))));
+    dfs.set_up("facts", move |client| connect(client, &sink_of(client.group_id())));
 }
 
 fn connect(client: &Arc<Client>, sink: &Sink) {

@@ -83,7 +83,7 @@ impl Dfs {
 
     /// The metadata group to which this handle sends its requests.
     pub fn group_id(&self) -> GroupId {
-        group_of(&self.client.config.namenodes)
+        self.client.group_id()
     }
 
     /// A handle of this client's own group, which crosses no junction.
@@ -101,7 +101,7 @@ impl Dfs {
 
     /// Returns when the group of this client has been removed.
     pub(super) async fn await_group_removal(&self, client: &Client) {
-        let group = group_of(&client.config.namenodes);
+        let group = client.group_id();
         if group.is_first() || !self.is_routing() {
             return std::future::pending().await;
         }

@@ -4,6 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dfs_proto::msg::calls::Call;
+use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Op, OpReply, Query};
 use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::{Caller, ErrorKind, RequestId, SessionId};
@@ -22,7 +23,7 @@ use crate::cluster::leader::{ATTEMPT, Answered, CallError, Group};
 use crate::cluster::limiter::Limiter;
 use crate::cluster::session::{Renewed, Session, Sessions, Ticket, session_lost};
 use crate::cluster::session_file::SessionFiles;
-use crate::config::{ClusterConfig, NodeAddr, Options};
+use crate::config::{ClusterConfig, NodeAddr, Options, group_of};
 use crate::deadline::Deadline;
 use crate::engine::cache::MetadataCache;
 use crate::engine::declaration::Declaration;
@@ -176,6 +177,11 @@ impl Client {
     /// Runs `task` in the background, until the client is shut down or dropped.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         tokio::spawn(self.stopped.clone().run_until_cancelled_owned(task));
+    }
+
+    /// The metadata group to which this client sends its requests.
+    pub fn group_id(&self) -> GroupId {
+        group_of(&self.config.namenodes)
     }
 
     pub fn deadline(&self) -> Deadline {

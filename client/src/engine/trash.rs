@@ -153,8 +153,7 @@ impl Client {
     async fn ask_trash_settings(&self) -> Option<Trash> {
         let session = self.sessions.current()?;
         // The key's root may lie in another group. Every group but the first answers for its own root.
-        let is_first = crate::config::group_of(&self.config.namenodes).is_first();
-        let inode = if is_first { self.key.known_scope().root() } else { InodeId::ROOT };
+        let inode = if self.group_id().is_first() { self.key.known_scope().root() } else { InodeId::ROOT };
         let query = Query::GetXattr { inode, name: XattrName::new(REPORT_XATTR).ok()? };
         match self.query_in(&session, &Caller::ROOT, query, Deadline::after(SETTINGS_WAIT)).await {
             Ok(Answer::Xattr(value)) => codec::decode::<Report>(value.as_bytes()).ok().map(|report| report.settings),

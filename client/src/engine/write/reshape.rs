@@ -9,7 +9,6 @@ use dfs_proto::{Caller, ErrorKind};
 
 use crate::boxed::Boxed;
 use crate::clock::now;
-use crate::config::group_of;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
 use crate::engine::open::Handle;
@@ -119,7 +118,7 @@ impl Client {
         len: u64,
     ) -> Result<u64> {
         // A chunk belongs to one metadata group.
-        if group_of(&from.client.config.namenodes) != group_of(&self.config.namenodes) {
+        if from.client.group_id() != self.group_id() {
             return Ok(0);
         }
         let from = &from.file;
