@@ -18,10 +18,8 @@ impl Dfs {
     /// metadata. `location` tells administrators where the backup is stored. The leader removes the pin unless
     /// [`Dfs::finish_backup`] follows.
     pub async fn begin_backup(&self, name: &str, location: &str) -> Result<BackupManifest> {
-        match self.backup(BackupRequest::Begin { name: name.to_owned(), location: location.to_owned() }, SLOW).await? {
-            BackupReply::Begun(manifest) => Ok(*manifest),
-            _ => Err(unexpected_answer("the start of a backup")),
-        }
+        let request = BackupRequest::Begin { name: name.to_owned(), location: location.to_owned() };
+        expect_reply!(self.backup(request, SLOW).await?, BackupReply::Begun(manifest) => *manifest, "the start of a backup")
     }
 
     /// Returns a page of a backup's rows, and the start of the next page. The rows contain the cluster's secrets.

@@ -5,7 +5,7 @@ use dfs_proto::msg::qualifier::{MARKED_DIRECTORIES_MAX, Qualifier};
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, XattrName, XattrValue};
 
 use crate::api::dfs::Dfs;
-use crate::error::{Error, Result, unexpected_answer};
+use crate::error::{Error, Result, expect_reply};
 
 /// Creates the first directories of `path`, at least one, each with the `user` attribute `mark`. Returns the first one.
 /// It fails with `Exists` if that name is taken.
@@ -31,10 +31,8 @@ pub async fn make_path(
         delegated: false,
     };
     let marked = Qualifier::Marked { below: below.to_vec(), name: name.clone(), value };
-    match dfs.at(parent).await?.client.mutate_qualified(caller, op, Some(marked)).await? {
-        OpReply::Made { attr, .. } => Ok(attr.inode),
-        _ => Err(unexpected_answer("Make")),
-    }
+    let reply = dfs.at(parent).await?.client.mutate_qualified(caller, op, Some(marked)).await?;
+    expect_reply!(reply, OpReply::Made { attr, .. } => attr.inode, "Make")
 }
 
 /// Like [`Dfs::rmdir`], but fails with `NotEmpty` if the directory's attribute begins with `prefix`. It removes no junction.

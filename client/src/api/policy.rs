@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::groups::GroupId;
-use dfs_proto::msg::meta::{Answer, Query, StatFs};
+use dfs_proto::msg::meta::StatFs;
 use dfs_proto::msg::policy::{EffectivePolicy, Policy, PolicyRequest, Quota, QuotaDomain};
 use dfs_proto::msg::quotas::{QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
 use dfs_proto::{Caller, InodeId};
@@ -85,17 +85,12 @@ impl Dfs {
         if !self.knows_groups() && !dfs.client.session(dfs.client.deadline()).await?.has_domains() {
             return Ok(EffectivePolicy::default());
         }
-        let mut effective_policy = dfs.ask_effective_policy(inode).await?;
+        let mut effective_policy = dfs.client.effective_policy(inode).await?;
         let has_policy = effective_policy.own(inode).is_some_and(|own| own.policy.is_set());
         if has_policy && is_junction(self, inode) {
             Box::pin(self.separate_inherited(&mut effective_policy)).await?;
         }
         Ok(effective_policy)
-    }
-
-    pub(super) async fn ask_effective_policy(&self, inode: InodeId) -> Result<EffectivePolicy> {
-        let reply = self.client.query_when_sent(Query::EffectivePolicy { inode }).await?;
-        expect_reply!(reply, Answer::EffectivePolicy(effective_policy) => effective_policy, "Governance")
     }
 
     /// Lists every directory that has a quota or a policy, with its path. A restricted key cannot do this.

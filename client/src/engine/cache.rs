@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use dfs_meta::machine::effects::Effects;
 use dfs_proto::limits::READDIR_PAGE_MAX;
-use dfs_proto::msg::caching::locks_of;
+use dfs_proto::msg::caching::{Coverage, PartialReply, locks_of};
 use dfs_proto::msg::meta::{Answer, FileRead, MetaReply, MetaRequest, Op, OpReply, PostOpEntry, Query, RenameMode};
 use dfs_proto::{
     Attr, Caller, ErrorKind, FileKind, InodeId, Name, RequestId, SessionId, XattrKinds, XattrName, XattrValue,
@@ -484,24 +484,21 @@ impl Client {
                     query: query.clone(),
                     cache_stream: cache_stream.number,
                 };
-                let (mut crowded, mut parent, mut open) = (Vec::new(), None, None);
-                let reply = self.send_caching_query(request, deadline).await.map(|(partial, opened)| {
-                    (crowded, parent, open) = (partial.coverage.crowded, partial.coverage.parent, opened);
-                    partial.reply
-                });
-                let (answer, valid_ms) = match reply {
-                    // The leader cannot answer yet, and a plain query waits for it.
-                    Ok(MetaReply::CacheableAnswer { answer: Err(error), .. }) if error.kind.retryable() => {
-                        return self.query(caller, query).await;
-                    }
-                    Ok(MetaReply::CacheableAnswer { answer, valid_ms }) => (answer, valid_ms),
-                    Ok(_) => return Err(unexpected_answer("WatchedQuery")),
-                    Err(failed) if failed.error.kind == ErrorKind::SessionExpired => {
-                        self.session_expired(session.id());
-                        continue;
-                    }
-                    Err(failed) => return Err(failed.error),
+                let (PartialReply { reply, coverage: Coverage { crowded, parent } }, open) =
+                    match self.send_caching_query(request, deadline).await {
+                        Err(failed) if failed.error.kind == ErrorKind::SessionExpired => {
+                            self.session_expired(session.id());
+                            continue;
+                        }
+                        sent => sent?,
+                    };
+                let MetaReply::CacheableAnswer { answer, valid_ms } = reply else {
+                    return Err(unexpected_answer("WatchedQuery"));
                 };
+                // The leader cannot answer yet, and a plain query waits for it.
+                if answer.as_ref().is_err_and(|error| error.kind.retryable()) {
+                    return self.query(caller, query).await;
+                }
                 if valid_ms > 0 {
                     let until = asked.at() + Duration::from_millis(valid_ms.into());
                     let mut memory = self.cache.memory.lock();

@@ -264,15 +264,13 @@ impl Client {
                 let outcome = self.send_mutation(&session, caller, op.clone(), qualifier.as_ref(), deadline).await;
                 asking.is_in_doubt = outcome.as_ref().is_err_and(|failed| failed.unknown);
                 match outcome {
-                    Err(failed) if failed.error.kind == ErrorKind::SessionExpired && !failed.unknown => {
+                    Err(failed) if failed.error.kind == ErrorKind::SessionExpired => {
                         self.session_expired(session.id());
-                    }
-                    Err(failed) => {
-                        if failed.error.kind == ErrorKind::SessionExpired {
-                            self.session_expired(session.id());
+                        if failed.unknown {
+                            return Err(failed.error);
                         }
-                        return Err(failed.error);
                     }
+                    Err(failed) => return Err(failed.error),
                     Ok(reply) => {
                         self.changed_there(&session, &op, &reply, asked);
                         return Ok(reply);

@@ -12,7 +12,9 @@ use dfs_proto::msg::calls;
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::{Answer, Op, Query};
 use dfs_proto::msg::owners::{ByteLimit, Owner, OwnerAllowance, OwnerReply, OwnerReport, OwnerRequest, Ownership};
-use dfs_proto::msg::policy::{ALLOWANCE_BYTES_MAX, ALLOWANCE_FILES_MAX, ALLOWANCE_MS, Allowance, QuotaDomain};
+use dfs_proto::msg::policy::{
+    ALLOWANCE_BYTES_MAX, ALLOWANCE_FILES_MAX, ALLOWANCE_MS, Allowance, EffectivePolicy, QuotaDomain,
+};
 use dfs_proto::msg::quotas::{QuotaReply, QuotaRequest};
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, SetAttr};
 use futures::stream::{self, StreamExt};
@@ -24,7 +26,7 @@ use crate::boxed::Boxed;
 use crate::cluster::leader::ATTEMPT;
 use crate::deadline::timed_out;
 use crate::engine::client::Client;
-use crate::error::{Error, Result, unexpected_answer};
+use crate::error::{Error, Result, expect_reply};
 use crate::inode::allowance::{Account, Admitted, ByteAllowance};
 use crate::inode::state::FileState;
 
@@ -270,30 +272,17 @@ impl Client {
         let report = self.limits_of(&Caller { uid, gid, groups: Vec::new() }, file).await?;
         let owners = report.into_iter().flat_map(|report| report.owners);
         let of_owners = owners.filter_map(|usage| Some((usage.free_bytes()?, Some(usage.owner)))).min();
-        let Answer::EffectivePolicy(effective_policy) =
-            self.query_when_sent(Query::EffectivePolicy { inode: file }).await?
-        else {
-            return Err(unexpected_answer("Governance"));
-        };
-        match effective_policy
-            .directories
-            .iter()
-            .filter_map(QuotaDomain::free_bytes)
-            .map(|free| (free, None))
-            .chain(of_owners)
-            .min()
-        {
+        let directories = self.effective_policy(file).await?.directories;
+        let of_directories = directories.iter().filter_map(QuotaDomain::free_bytes).map(|free| (free, None));
+        match of_directories.chain(of_owners).min() {
             Some((free, owner)) if free < needed => Err(exceeded(needed, free, owner)),
             _ => Ok(()),
         }
     }
 
     async fn retains_overwrites(self: &Arc<Self>, file: InodeId) -> Result<bool> {
-        match Box::pin(self.ask_about_quotas(&Caller::ROOT, QuotaRequest::RetainsOverwrites { file })).await {
-            Ok(QuotaReply::RetainsOverwrites(retains)) => Ok(retains),
-            Ok(_) => Err(unexpected_answer("RetainsOverwrites")),
-            Err(error) => Err(error),
-        }
+        let reply = Box::pin(self.ask_about_quotas(&Caller::ROOT, QuotaRequest::RetainsOverwrites { file })).await?;
+        expect_reply!(reply, QuotaReply::RetainsOverwrites(retains) => retains, "RetainsOverwrites")
     }
 
     pub async fn ask_about_quotas(self: &Arc<Self>, caller: &Caller, request: QuotaRequest) -> Result<QuotaReply> {
@@ -305,7 +294,7 @@ impl Client {
         self.call_in_session(request, attempt, self.deadline()).await
     }
 
-    /// As `query_when_sent`, for the quotas of owners.
+    /// Asks about the quotas of owners at an inode, whose creation may still be queued.
     pub fn ask_about_owners<'a>(
         self: &'a Arc<Self>,
         caller: &'a Caller,
@@ -313,13 +302,8 @@ impl Client {
     ) -> Boxed<'a, Result<OwnerReply>> {
         Box::pin(async move {
             let request = QuotaRequest::Owners(request);
-            let mut reply = self.ask_about_quotas(caller, request.clone()).await;
-            if reply.as_ref().is_err_and(|error| matches!(error.kind, ErrorKind::Stale | ErrorKind::AccessDenied)) {
-                self.send_queued().await?;
-                reply = self.ask_about_quotas(caller, request).await;
-            }
-            let QuotaReply::Owners(reply) = reply? else { return Err(unexpected_answer("Owners")) };
-            Ok(reply)
+            let reply = self.ask_when_sent(|| self.ask_about_quotas(caller, request.clone())).await?;
+            expect_reply!(reply, QuotaReply::Owners(reply) => reply, "Owners")
         })
     }
 
@@ -328,11 +312,8 @@ impl Client {
         if !self.session(self.deadline()).await?.has_domains() {
             return Ok(None);
         }
-        match self.ask_about_owners(caller, OwnerRequest::OfCaller { inode }).await {
-            Ok(OwnerReply::Report(report)) => Ok(report),
-            Ok(_) => Err(unexpected_answer("OfCaller")),
-            Err(error) => Err(error),
-        }
+        let reply = self.ask_about_owners(caller, OwnerRequest::OfCaller { inode }).await?;
+        expect_reply!(reply, OwnerReply::Report(report) => report, "OfCaller")
     }
 
     /// Without `ownership`, the limits of the inode's own user and group apply.
@@ -341,11 +322,8 @@ impl Client {
         inode: InodeId,
         ownership: Option<Ownership>,
     ) -> Result<OwnerAllowance> {
-        match self.ask_about_owners(&Caller::ROOT, OwnerRequest::Allowance { inode, ownership }).await {
-            Ok(OwnerReply::Allowance(allowance)) => Ok(allowance),
-            Ok(_) => Err(unexpected_answer("Allowance")),
-            Err(error) => Err(error),
-        }
+        let reply = self.ask_about_owners(&Caller::ROOT, OwnerRequest::Allowance { inode, ownership }).await?;
+        expect_reply!(reply, OwnerReply::Allowance(allowance) => allowance, "Allowance")
     }
 
     fn dirty_files_of(&self, account: &Arc<Account>) -> Vec<Arc<FileState>> {
@@ -411,12 +389,19 @@ impl Client {
         })
     }
 
-    /// Asks about an inode whose creation may still be queued.
-    pub async fn query_when_sent(self: &Arc<Self>, query: Query) -> Result<Answer> {
-        match self.query(&Caller::ROOT, query.clone()).await {
+    /// The quotas and the policy of an inode, whose creation may still be queued.
+    pub async fn effective_policy(self: &Arc<Self>, inode: InodeId) -> Result<EffectivePolicy> {
+        let root = Caller::ROOT;
+        let reply = self.ask_when_sent(|| self.query(&root, Query::EffectivePolicy { inode })).await?;
+        expect_reply!(reply, Answer::EffectivePolicy(effective_policy) => effective_policy, "Governance")
+    }
+
+    /// Asks about an inode, and asks again after sending the queue if the leader may not know the inode yet.
+    async fn ask_when_sent<T, F: Future<Output = Result<T>>>(self: &Arc<Self>, ask: impl Fn() -> F) -> Result<T> {
+        match ask().await {
             Err(error) if matches!(error.kind, ErrorKind::Stale | ErrorKind::AccessDenied) => {
                 self.send_queued().await?;
-                self.query(&Caller::ROOT, query).await
+                ask().await
             }
             answer => answer,
         }

@@ -14,7 +14,7 @@ use super::keep::{self, Access, Model, Powers, Step};
 use crate::api::dfs::Dfs;
 use crate::api::file::File;
 use crate::api::publish::publish_qualified;
-use crate::error::{Error, Result, unexpected_answer};
+use crate::error::{Error, Result, expect_reply};
 
 /// How often a replacement starts again because another client has changed the old file.
 pub const RACES_MAX: usize = 32;
@@ -194,14 +194,10 @@ pub async fn rename_over(
     let (from_name, to_name) = (from.1.clone(), to.1.clone());
     let op = Op::Rename { from_parent: from.0, from_name, to_parent: to.0, to_name, mode, hold: None };
     let qualifier = Qualifier::Replace { expected: expected.map(permissions).transpose()?, keeps_young: true };
-    match client.mutate_qualified(caller, op, Some(qualifier)).await {
-        Ok(OpReply::Removed { .. }) => {
-            client.record_rename(from, to, false);
-            Ok(())
-        }
-        Ok(_) => Err(unexpected_answer("a rename")),
-        Err(error) => Err(error),
-    }
+    let reply = client.mutate_qualified(caller, op, Some(qualifier)).await?;
+    expect_reply!(reply, OpReply::Removed { .. } => (), "a rename")?;
+    client.record_rename(from, to, false);
+    Ok(())
 }
 
 /// Refuses anything but a regular file.

@@ -20,7 +20,7 @@ impl Dfs {
                 return Ok(());
             }
             let parent = self.parent_of_top(from.target(), InodeId::ROOT).await?;
-            effective_policy.directories.extend(self.ask_effective_policy(parent).await?.directories);
+            effective_policy.directories.extend(self.client.effective_policy(parent).await?.directories);
         }
         Ok(())
     }

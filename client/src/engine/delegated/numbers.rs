@@ -8,7 +8,7 @@ use tracing::debug;
 
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
-use crate::error::{Error, Result, unexpected_answer};
+use crate::error::{Error, Result, expect_reply};
 
 impl Client {
     /// Waits for inode numbers when none are left. A background task requests them and installs them even if the caller
@@ -48,11 +48,8 @@ impl Client {
             (state.numbers_wanted(), state.owner())
         };
         let Some((wanted, owner)) = wanted.zip(owner) else { return Ok(()) };
-        let reserved = match self.mutate_for_delegation(owner, Op::Reserve { count: wanted.count }, None).await {
-            Ok(OpReply::Reserved { first }) => Ok(first),
-            Ok(_) => Err(unexpected_answer("Reserve")),
-            Err(error) => Err(error),
-        };
+        let reply = self.mutate_for_delegation(owner, Op::Reserve { count: wanted.count }, None).await;
+        let reserved = reply.and_then(|reply| expect_reply!(reply, OpReply::Reserved { first } => first, "Reserve"));
         let mut state = self.delegated.state.write();
         match &reserved {
             Ok(first) => state.give_numbers(wanted, *first),

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use crate::engine::client::Client;
 use crate::engine::open::Handle;
 use crate::engine::open::tracking::Opening;
-use crate::error::{Result, unexpected_answer};
+use crate::error::{Result, expect_reply, unexpected_answer};
 use crate::inode::state::FileState;
 use crate::mode::OpenMode;
 
@@ -380,14 +380,13 @@ impl Client {
         others: &[Opening],
     ) -> Result<(OpenedFile, Vec<OpenedFile>)> {
         let others = others.iter().map(|opening| opening.inode).collect();
-        match self.query(caller, Query::OpenAhead { inode, others }).await? {
-            Answer::OpenedAhead { opened, others } => {
-                others.iter().chain([&opened]).for_each(|file| self.cache_open(caller, file));
-                self.note_opened_ahead(&others);
-                Ok((opened, others))
-            }
-            _ => Err(unexpected_answer("OpenAhead")),
-        }
+        let Answer::OpenedAhead { opened, others } = self.query(caller, Query::OpenAhead { inode, others }).await?
+        else {
+            return Err(unexpected_answer("OpenAhead"));
+        };
+        others.iter().chain([&opened]).for_each(|file| self.cache_open(caller, file));
+        self.note_opened_ahead(&others);
+        Ok((opened, others))
     }
 
     /// Keeps files that the leader has opened, for a program that may need them soon.
@@ -405,13 +404,8 @@ impl Client {
     }
 
     async fn open_alone(self: &Arc<Self>, caller: &Caller, inode: InodeId) -> Result<OpenedFile> {
-        match self.query(caller, Query::Open { inode, read: true, write: false }).await? {
-            Answer::Opened(opened) => {
-                self.cache_open(caller, &opened);
-                Ok(opened)
-            }
-            _ => Err(unexpected_answer("Open")),
-        }
+        let reply = self.query(caller, Query::Open { inode, read: true, write: false }).await?;
+        expect_reply!(reply, Answer::Opened(opened) => opened, "Open").inspect(|opened| self.cache_open(caller, opened))
     }
 
     /// Known files that are not open here, beginning with those that were created next after this one. Most programs

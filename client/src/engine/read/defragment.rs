@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use dfs_proto::InodeId;
 use dfs_proto::limits::{DEFRAGMENT_REGION_BYTES, LOCATE_SEQUENTIAL};
-use dfs_proto::msg::meta::{Answer, Query};
 
 use crate::engine::client::Client;
 use crate::inode::readahead::BLOCK;
@@ -44,10 +43,9 @@ impl Client {
         }
         let (client, file) = (self.clone(), file.clone());
         tokio::spawn(async move {
-            let ask = |grant| Query::Locate { inode: file.inode, grant, offset, len: LOCATE_SEQUENTIAL };
             // The region may already have been defragmented: then the answer replaces the cached extents. No read depends
             // on it, so a failure is ignored.
-            if let Ok(Answer::Map(map)) = client.ask_about(&file, ask).await {
+            if let Ok(map) = client.locate(&file, offset, LOCATE_SEQUENTIAL).await {
                 client.learn(&file, offset, u64::MAX, map);
             }
         });

@@ -7,7 +7,7 @@ use dfs_proto::{Caller, ChunkId, ErrorKind, Extent, Grant};
 
 use crate::deadline::{Deadline, timed_out};
 use crate::engine::client::Client;
-use crate::error::{Result, unexpected_answer};
+use crate::error::{Result, expect_reply, unexpected_answer};
 use crate::inode::state::FileState;
 
 /// The bytes of a file that one request locates, unless the read needs more: four chunks.
@@ -34,10 +34,7 @@ impl Client {
                 }
             };
             let len = (end - from).max(LOCATE_BYTES);
-            let ask = |grant| Query::Locate { inode: file.inode, grant, offset: from, len };
-            let Answer::Map(map) = self.ask_about(file, ask).await? else {
-                return Err(unexpected_answer("Locate"));
-            };
+            let map = self.locate(file, from, len).await?;
             self.learn(file, from, from.saturating_add(len), map);
             if deadline.passed() {
                 return Err(timed_out("locating the file's data"));
@@ -87,12 +84,14 @@ impl Client {
         }
     }
 
+    /// Asks the leader for the extents in `len` bytes at `offset`.
+    pub(super) async fn locate(self: &Arc<Self>, file: &FileState, offset: u64, len: u64) -> Result<FileMap> {
+        let reply = self.ask_about(file, |grant| Query::Locate { inode: file.inode, grant, offset, len }).await?;
+        expect_reply!(reply, Answer::Map(map) => map, "Locate")
+    }
+
     /// Sends a query with the file's read grant. After the session has expired, it retries with a new grant.
-    pub(super) async fn ask_about(
-        self: &Arc<Self>,
-        file: &FileState,
-        query: impl Fn(Grant) -> Query,
-    ) -> Result<Answer> {
+    async fn ask_about(self: &Arc<Self>, file: &FileState, query: impl Fn(Grant) -> Query) -> Result<Answer> {
         let deadline = self.deadline();
         loop {
             let grant = self.grant(file, false).await?;
@@ -113,8 +112,7 @@ impl Client {
 
     /// Fails with `Stale` if the snapshot of an open file is gone, even if a later one has its inode numbers.
     pub async fn require_same_snapshot(self: &Arc<Self>, file: &FileState) -> Result<()> {
-        let ask = |grant| Query::Locate { inode: file.inode, grant, offset: 0, len: 1 };
-        let Answer::Map(map) = self.ask_about(file, ask).await? else { return Err(unexpected_answer("Locate")) };
+        let map = self.locate(file, 0, 1).await?;
         let mut inner = file.inner.lock();
         let differs = map.version != inner.attr.version;
         inner.record_superseded(differs);

@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use dfs_proto::Extent;
-use dfs_proto::msg::meta::{Answer, Query};
 
 use crate::deadline::timed_out;
 use crate::engine::client::Client;
-use crate::error::{Result, unexpected_answer};
+use crate::error::Result;
 use crate::inode::state::FileState;
 
 /// The number of extents that are examined at a time. Most seeks end at the first.
@@ -77,11 +76,7 @@ impl Client {
                 return Err(timed_out("locating the file's data"));
             }
             // Ask for the whole rest, because a hole may be many TiB long.
-            let len = until - at;
-            let ask = |grant| Query::Locate { inode: file.inode, grant, offset: at, len };
-            let Answer::Map(map) = self.ask_about(file, ask).await? else {
-                return Err(unexpected_answer("Locate"));
-            };
+            let map = self.locate(file, at, until - at).await?;
             self.learn(file, at, until, map);
             file.inner.lock().require_not_superseded()?;
         }
