@@ -40,23 +40,6 @@ struct State {
     has_timer: bool,
 }
 
-/// What the leader wants back.
-pub(crate) enum Recall {
-    Token {
-        inode: InodeId,
-        wanted: Token,
-        stream: u64,
-        number: u64,
-    },
-    /// The leader names only the inodes, whatever kinds of delegation the session has on them.
-    Delegations {
-        session: SessionId,
-        inodes: Vec<InodeId>,
-        /// How many requests wait for their locks, or 0.
-        lock_waiters: u32,
-    },
-}
-
 /// How one kind of right is returned. The driver runs the steps in this order, after the holder's turn has ended.
 pub(crate) trait Steps: Sized + Send + Sync {
     /// Waits for the calls that still use the right.
@@ -127,32 +110,33 @@ impl Rights {
     }
 }
 
-/// The one entry point of the leader's recalls.
-pub(crate) fn recall(client: &Arc<Client>, recall: Recall) {
-    match recall {
-        Recall::Token { inode, wanted, stream, number } => change(client, |table, now| {
-            table.contend(inode, now);
-            table.release(inode, wanted, Cause::TokenRecall { stream, number }, now);
-        }),
-        Recall::Delegations { session, inodes, lock_waiters } => {
-            let (in_tree, now) = (client.delegated.delegated_among(&inodes), Instant::now());
-            // A repeated recall can arrive after the return. Any other unknown inode may be part of a grant whose reply was lost.
-            let was_locked: Vec<_> = inodes.iter().map(|inode| client.locks.has(*inode)).collect();
-            client.rights.with(|table| {
-                let mut directories = Vec::new();
-                for (inode, was_locked) in inodes.into_iter().zip(was_locked) {
-                    table.share_turn(Kind::Locks, inode, lock_waiters);
-                    [Kind::Locks, Kind::Size].into_iter().for_each(|kind| table.recall(kind, inode, now));
-                    let is_known = was_locked || table.has(Kind::Size, inode);
-                    if in_tree.contains(&inode) || !is_known {
-                        directories.push(inode);
-                    }
-                }
-                table.return_directories(session, &directories, Cause::Recall, now);
-            });
-            advance(client);
+/// The leader recalls a token on this stream, and waits for an answer with this number.
+pub(crate) fn recall_token(client: &Arc<Client>, inode: InodeId, wanted: Token, stream: u64, number: u64) {
+    change(client, |table, now| {
+        table.contend(inode, now);
+        table.release(inode, wanted, Cause::TokenRecall { stream, number }, now);
+    });
+}
+
+/// The leader recalls delegations. It names only the inodes, whatever kinds of delegation the session has on them.
+/// `lock_waiters` says how many requests wait for their locks, or is 0.
+pub(crate) fn recall_delegations(client: &Arc<Client>, session: SessionId, inodes: Vec<InodeId>, lock_waiters: u32) {
+    let (in_tree, now) = (client.delegated.delegated_among(&inodes), Instant::now());
+    // A repeated recall can arrive after the return. Any other unknown inode may be part of a grant whose reply was lost.
+    let was_locked: Vec<_> = inodes.iter().map(|inode| client.locks.has(*inode)).collect();
+    client.rights.with(|table| {
+        let mut directories = Vec::new();
+        for (inode, was_locked) in inodes.into_iter().zip(was_locked) {
+            table.share_turn(Kind::Locks, inode, lock_waiters);
+            [Kind::Locks, Kind::Size].into_iter().for_each(|kind| table.recall(kind, inode, now));
+            let is_known = was_locked || table.has(Kind::Size, inode);
+            if in_tree.contains(&inode) || !is_known {
+                directories.push(inode);
+            }
         }
-    }
+        table.return_directories(session, &directories, Cause::Recall, now);
+    });
+    advance(client);
 }
 
 /// Begins to return a delegation, if the client has it.

@@ -15,8 +15,7 @@ use super::{CacheStream, MetadataCache, PAUSE};
 use crate::cluster::leader::{ATTEMPT, Group};
 use crate::deadline::within;
 use crate::engine::client::Client;
-use crate::engine::rights::{self, Recall};
-use crate::engine::{eviction, locks};
+use crate::engine::{eviction, locks, rights};
 
 pub(super) async fn keep_stream_open(
     client: Weak<Client>,
@@ -110,7 +109,7 @@ async fn hear(
         }
         cache.kernel_leases.invalidate_for_others(&changed, &inodes, &moved).await;
         if let Some(client) = client.upgrade().filter(|_| !recalled.is_empty()) {
-            rights::recall(&client, Recall::Delegations { session, inodes: recalled, lock_waiters });
+            rights::recall_delegations(&client, session, recalled, lock_waiters);
         }
         if let Some(client) = client.upgrade().filter(|_| store != 0) {
             client.store_all_soon(session, store);

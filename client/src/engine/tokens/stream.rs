@@ -18,7 +18,7 @@ use super::{KernelFiles, Link, sizes};
 use crate::cluster::leader::ATTEMPT;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
-use crate::engine::rights::{self, Recall};
+use crate::engine::rights;
 use crate::error::{Error, Result};
 
 /// After this much silence, the mount looks for another leader.
@@ -173,9 +173,7 @@ fn receive(client: &Arc<Client>, stream: u64, message: ToMount) {
         ToMount::Alive => {}
         ToMount::Ready => client.tokens.relink(|state| state.link.iter_mut().for_each(|link| link.is_ready = true)),
         ToMount::Granted { inode, number, token } => client.tokens.granted(inode, number, token),
-        ToMount::Recall { inode, number, wanted } => {
-            rights::recall(client, Recall::Token { inode, wanted, stream, number })
-        }
+        ToMount::Recall { inode, number, wanted } => rights::recall_token(client, inode, wanted, stream, number),
         ToMount::Shared { inode, number } => {
             client.rights.with(|table| table.contend(inode, Instant::now()));
             client.tokens.answer(stream, FromMount::Noted { number });
