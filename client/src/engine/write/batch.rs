@@ -22,6 +22,8 @@ pub(super) struct Batch {
     /// Chunks that the entries use.
     pub used: BTreeMap<ChunkId, Arc<ChunkWriter>>,
     pub seals: BTreeMap<ChunkId, Arc<ChunkWriter>>,
+    /// The lengths that `op` gives the chunks.
+    lens: Vec<(ChunkId, u32)>,
 }
 
 pub(super) struct Entry {
@@ -58,14 +60,15 @@ impl Batch {
     pub async fn op(&mut self) -> Op {
         let used = self.used.iter().map(|(chunk, writer)| writer.chunk_commit(true, self.seals.contains_key(chunk)));
         let only_sealed = self.seals.iter().filter(|(chunk, _)| !self.used.contains_key(chunk));
-        let chunks = used.chain(only_sealed.map(|(_, writer)| writer.chunk_commit(false, true))).collect();
+        let chunks: Vec<_> = used.chain(only_sealed.map(|(_, writer)| writer.chunk_commit(false, true))).collect();
+        self.lens = chunks.iter().map(|commit| (commit.chunk, commit.len)).collect();
         let files = self.entries.iter().map(|entry| entry.commit.clone()).collect();
         Op::CommitHashed { chunks, files, hashes: hash_entries(&mut self.entries).await }
     }
 
-    /// The namenode has committed the chunks at these lengths.
-    pub fn handle_committed(&self, lens: &[(ChunkId, u32)]) {
-        for (chunk, len) in lens {
+    /// The namenode has committed the chunks at the lengths in `op`.
+    pub fn handle_committed(&self) {
+        for (chunk, len) in &self.lens {
             if let Some(writer) = self.used.get(chunk).or_else(|| self.seals.get(chunk)) {
                 writer.handle_committed(*len);
             }
@@ -101,16 +104,8 @@ impl Batch {
         let first: BTreeMap<_, _> = used_by(&self.entries);
         let second = used_by(&rest);
         Ok((
-            Batch { entries: self.entries, used: first, seals: BTreeMap::new() },
-            Batch { entries: rest, used: second, seals: self.seals },
+            Batch { entries: self.entries, used: first, ..Batch::default() },
+            Batch { entries: rest, used: second, seals: self.seals, ..Batch::default() },
         ))
-    }
-}
-
-/// The lengths that a commit gives its chunks.
-pub(super) fn chunk_lens(op: &Op) -> Vec<(ChunkId, u32)> {
-    match op {
-        Op::CommitHashed { chunks, .. } => chunks.iter().map(|commit| (commit.chunk, commit.len)).collect(),
-        _ => Vec::new(),
     }
 }

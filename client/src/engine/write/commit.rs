@@ -28,9 +28,9 @@ use crate::cluster::session::{Session, session_lost};
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
 use crate::engine::delegated::Busy;
-use crate::engine::write::batch::{Batch, Entry, chunk_lens};
+use crate::engine::write::batch::{Batch, Entry};
 use crate::engine::write::upload::ON_BEHALF_OF_GRANTS;
-use crate::error::{Error, Result, unexpected_answer};
+use crate::error::{Error, Result, expect_reply};
 use crate::inode::dirty::Limits;
 use crate::inode::state::{FileState, Inner};
 
@@ -66,29 +66,22 @@ pub(super) struct Append {
     pub stored: Vec<Stored>,
     pub mtime: Timestamp,
     pub reply: oneshot::Sender<Result<Attr>>,
-    _under_way: UnderWay,
+    pub _under_way: UnderWay,
 }
 
 /// Counts an append of its file for as long as that may be committed.
-struct UnderWay(Arc<FileState>);
+pub(super) struct UnderWay(Arc<FileState>);
+
+impl UnderWay {
+    pub fn start(file: &Arc<FileState>) -> UnderWay {
+        file.appends.fetch_add(1, Ordering::AcqRel);
+        UnderWay(file.clone())
+    }
+}
 
 impl Drop for UnderWay {
     fn drop(&mut self) {
         self.0.appends.fetch_sub(1, Ordering::AcqRel);
-    }
-}
-
-impl Append {
-    pub fn new(
-        file: &Arc<FileState>,
-        extents: Vec<Extent>,
-        bytes: Bytes,
-        stored: Vec<Stored>,
-        mtime: Timestamp,
-        reply: oneshot::Sender<Result<Attr>>,
-    ) -> Append {
-        file.appends.fetch_add(1, Ordering::AcqRel);
-        Append { file: file.clone(), extents, bytes, stored, mtime, reply, _under_way: UnderWay(file.clone()) }
     }
 }
 
@@ -343,22 +336,17 @@ impl Client {
 
     async fn send(&self, session: &Arc<Session>, batch: &mut Batch) -> Result<Vec<Attr>> {
         let (caller, op) = (root_for_writers(batch.writers()), batch.op().await);
-        let lens = chunk_lens(&op);
         let reply = tokio::select! {
             reply = self.mutate_in(session, &caller, op, Deadline::NEVER) => reply?,
             () = self.stopped.cancelled() => {
                 return Err(Error::new(ErrorKind::Unavailable, "the client has been shut down"));
             }
         };
-        let OpReply::Committed { files } = reply else { return Err(unexpected_answer("Commit")) };
-        if files.len() != batch.entries.len() {
-            return Err(unexpected_answer("Commit"));
-        }
-        batch.handle_committed(&lens);
-        Ok(files)
+        expect_reply!(reply, OpReply::Committed { files } if files.len() == batch.entries.len() => files, "Commit")
     }
 
     pub(super) fn committed(self: &Arc<Self>, batch: Batch, attrs: Vec<Attr>) {
+        batch.handle_committed();
         let inodes: Vec<InodeId> = batch.entries.iter().map(|entry| entry.file.inode).collect();
         for (entry, attr) in batch.entries.into_iter().zip(attrs) {
             if let Some(hash) = entry.hash {

@@ -16,7 +16,7 @@ use crate::deadline::Deadline;
 use crate::engine::client::Client;
 use crate::engine::delegated::syncs;
 use crate::engine::tokens;
-use crate::engine::write::commit::Append;
+use crate::engine::write::commit::{Append, UnderWay};
 use crate::error::{Error, Result, unexpected_answer};
 use crate::inode::dirty::{Lane, Mark, STREAM_MIN, UPLOAD_MAX};
 use crate::inode::state::{FileState, Inner};
@@ -331,8 +331,9 @@ impl Client {
             stored.push(piece);
         }
         let (reply, answer) = oneshot::channel();
-        let time = file.inner.lock().write_time();
-        self.writes.committer.append(Append::new(file, extents, bytes.clone(), stored, time, reply));
+        let mtime = file.inner.lock().write_time();
+        let (file, bytes, _under_way) = (file.clone(), bytes.clone(), UnderWay::start(file));
+        self.writes.committer.append(Append { file, extents, bytes, stored, mtime, reply, _under_way });
         let gone = |_| Error::new(ErrorKind::Internal, "the client has been shut down");
         deadline.bound("committing the append", answer).await?.map_err(gone)?
     }

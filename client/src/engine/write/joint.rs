@@ -11,7 +11,7 @@ use tokio::sync::OwnedMutexGuard;
 use crate::deadline::Deadline;
 use crate::engine::client::Client;
 use crate::engine::delegated::Busy;
-use crate::engine::write::batch::{Batch, chunk_lens};
+use crate::engine::write::batch::Batch;
 use crate::error::{Error, Result};
 use crate::inode::dirty::Mark;
 use crate::inode::state::{FileState, Inner};
@@ -19,8 +19,6 @@ use crate::inode::state::{FileState, Inner};
 /// The client makes no other commit while this exists.
 pub(crate) struct JointCommit {
     batch: Batch,
-    /// The chunk lengths that were sent.
-    lens: Vec<(ChunkId, u32)>,
     _turn: OwnedMutexGuard<()>,
 }
 
@@ -32,7 +30,7 @@ impl Client {
     ) -> Result<JointCommit> {
         self.make_durable(files).await?;
         let turn = self.writes.committer.turn.clone().lock_owned().await;
-        Ok(JointCommit { batch: Batch::default(), lens: Vec::new(), _turn: turn })
+        Ok(JointCommit { batch: Batch::default(), _turn: turn })
     }
 
     /// Waits until the bytes of these files are uploaded up to their marks and synced. Fails if the datanodes make no progress
@@ -80,9 +78,7 @@ impl JointCommit {
     }
 
     pub async fn op(&mut self) -> Op {
-        let op = self.batch.op().await;
-        self.lens = chunk_lens(&op);
-        op
+        self.batch.op().await
     }
 
     /// For each file, the mtime that the commit sets.
@@ -92,7 +88,6 @@ impl JointCommit {
 
     /// The namenode has applied the batch, and the files now have these attributes.
     pub fn committed(self, client: &Arc<Client>, attrs: Vec<Attr>) {
-        self.batch.handle_committed(&self.lens);
         client.committed(self.batch, attrs);
     }
 

@@ -18,10 +18,7 @@ impl Slot {
         loop {
             let writer = match &*slot {
                 Some(writer) => writer.clone(),
-                None => match client.open_writer(lane, replication).await {
-                    Ok(writer) => slot.insert(writer).clone(),
-                    Err(error) => return Err(error),
-                },
+                None => slot.insert(client.open_writer(lane, replication).await?).clone(),
             };
             piece = match writer.append(piece).await {
                 Ok(()) => return Ok(()),
