@@ -352,10 +352,8 @@ impl State {
     /// Applies the change if the client may decide it. May modify `op` so that the session keeps the removed inode.
     /// `now` decides whether the queue has stalled.
     pub fn decide(&mut self, caller: &Caller, op: &mut Op, opens: &dyn Opens, now: Moment) -> Decided {
-        self.try_decide(caller, op, opens, now).unwrap_or_else(|fault| {
-            self.damaged(&fault);
-            Decided::ask(0)
-        })
+        let decided = self.try_decide(caller, op, opens, now);
+        self.unless_damaged(decided).unwrap_or(Decided::ask(0))
     }
 
     fn try_decide(&mut self, caller: &Caller, op: &mut Op, opens: &dyn Opens, now: Moment) -> Result<Decided, Fault> {
@@ -552,10 +550,7 @@ impl State {
             left.extend(self.try_make_room(opens)?);
             Ok(left)
         });
-        left.unwrap_or_else(|fault| {
-            self.damaged(&fault);
-            Vec::new()
-        })
+        self.unless_damaged(left).unwrap_or_default()
     }
 
     fn try_make_room(&mut self, opens: &dyn Opens) -> Result<Vec<InodeId>, Fault> {
@@ -685,17 +680,8 @@ impl State {
         }
         let now = Moment::now();
         self.clock.learn(attr.ctime, now.since(asked), now, wall_clock());
-        let mut adopted = || -> Result<(), Fault> {
-            let tree = match self.tree.take() {
-                Some(tree) => tree,
-                None => LocalTree::new(session.session, session.default_replication)?,
-            };
-            self.tree.insert(tree).adopt(parent, name, attr)?;
-            Ok(())
-        };
-        if let Err(fault) = adopted() {
-            self.damaged(&fault);
-        }
+        let adopted = self.take_tree(session).and_then(|tree| self.tree.insert(tree).adopt(parent, name, attr));
+        self.unless_damaged(adopted);
         self.record_created(attr.inode);
     }
 
@@ -723,9 +709,7 @@ impl State {
         if self.has_unsent(attr.inode) {
             self.queue.record_state(attr);
         }
-        if let Some(Err(fault)) = self.tree.as_mut().map(|tree| tree.observe(attr)) {
-            self.damaged(&fault);
-        }
+        self.change_tree(|tree| tree.observe(attr));
     }
 
     /// Elides the queued steps for inodes that were created and removed again. Must not be called while a batch is in
@@ -802,9 +786,24 @@ impl State {
         unsent
     }
 
-    fn damaged(&mut self, fault: &Fault) {
-        tracing::error!(%fault, "the local state of delegated directories is inconsistent; discarding it");
-        self.lose(&Error::new(ErrorKind::Internal, fault.to_string()));
+    /// Takes the copy out of the state, or makes an empty one for this session.
+    fn take_tree(&mut self, session: &SessionGrant) -> Result<LocalTree, Fault> {
+        self.tree.take().map_or_else(|| LocalTree::new(session.session, session.default_replication), Ok)
+    }
+
+    /// Changes the copy, if there is one.
+    fn change_tree<T>(&mut self, change: impl FnOnce(&mut LocalTree) -> Result<T, Fault>) -> Option<T> {
+        let changed = change(self.tree.as_mut()?);
+        self.unless_damaged(changed)
+    }
+
+    /// After a fault, discards the copy and the queue.
+    fn unless_damaged<T>(&mut self, result: Result<T, Fault>) -> Option<T> {
+        if let Err(fault) = &result {
+            tracing::error!(%fault, "the local state of delegated directories is inconsistent; discarding it");
+            self.lose(&Error::new(ErrorKind::Internal, fault.to_string()));
+        }
+        result.ok()
     }
 }
 

@@ -74,14 +74,10 @@ impl State {
             set: SetAttr { mtime: Some(SetTime::At(written)), ..SetAttr::default() },
             grant: None,
         };
-        match self.tree.as_mut().map(|tree| tree.apply(&owner, written, &op)) {
-            Some(Ok(Ok(_))) => {
-                let position = self.queue.push(Step { at: written, caller: owner, inode: None, op });
-                self.queue.record_state(file);
-                self.touched.insert(inode, position);
-            }
-            Some(Err(fault)) => self.damaged(&fault),
-            Some(Ok(Err(_))) | None => {}
+        if let Some(Ok(_)) = self.change_tree(|tree| tree.apply(&owner, written, &op)) {
+            let position = self.queue.push(Step { at: written, caller: owner, inode: None, op });
+            self.queue.record_state(file);
+            self.touched.insert(inode, position);
         }
     }
 }

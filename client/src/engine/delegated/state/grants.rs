@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
 use dfs_meta::machine::delegated::Touched;
-use dfs_meta::{Fault, LocalTree, Missing};
+use dfs_meta::{Fault, Missing};
 use dfs_proto::limits::DELEGATED_MAX;
 use dfs_proto::msg::delegation::{DelegatedXattrs, Delegation, DelegationRequest};
 use dfs_proto::msg::meta::{Op, RenameMode, SessionGrant};
@@ -170,11 +170,8 @@ impl State {
     /// The look-up of `need.unknown` has found nothing.
     pub fn found_absent(&mut self, need: &Need) {
         let position = self.last() + 1;
-        if let (Some(tree), Some((directory, name))) = (&mut self.tree, &need.unknown)
-            && need.epoch == self.epoch
-            && let Err(fault) = tree.record_absent(*directory, name, position)
-        {
-            self.damaged(&fault);
+        if let Some((directory, name)) = need.unknown.as_ref().filter(|_| need.epoch == self.epoch) {
+            self.change_tree(|tree| tree.record_absent(*directory, name, position));
         }
     }
 
@@ -257,10 +254,8 @@ impl State {
         if token != self.losses || self.owner().is_some_and(|owner| owner != session.session) {
             return Vec::new();
         }
-        self.try_install(session, asked, held, delegation, xattrs).unwrap_or_else(|fault| {
-            self.damaged(&fault);
-            Vec::new()
-        })
+        let new = self.try_install(session, asked, held, delegation, xattrs);
+        self.unless_damaged(new).unwrap_or_default()
     }
 
     fn try_install(
@@ -274,10 +269,7 @@ impl State {
         let now = Moment::now();
         self.clock.learn(delegation.at, now.since(asked), now, wall_clock());
         self.epoch += 1;
-        let mut tree = match self.tree.take() {
-            Some(tree) => tree,
-            None => LocalTree::new(session.session, session.default_replication)?,
-        };
+        let mut tree = self.take_tree(session)?;
         // A parent that is held or waits to be returned is not changing at the leader unless it is busy.
         let parent = delegation.directories.first().map(|page| page.parent);
         let links = self.outdated_links(delegation);

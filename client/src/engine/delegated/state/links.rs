@@ -22,10 +22,8 @@ impl State {
         // One of them may have left the copy a moment ago.
         open.extend(self.settling.values().flatten());
         let linked: Vec<_> = self.tree.iter().flat_map(|tree| tree.linked_files()).collect();
-        match self.give_up(&linked, opens) {
-            Ok(files) => left.extend(files),
-            Err(fault) => self.damaged(&fault),
-        }
+        let files = self.give_up(&linked, opens);
+        left.extend(self.unless_damaged(files).unwrap_or_default());
     }
 
     /// The files of a reply whose link count may have changed since the leader read it.

@@ -22,16 +22,12 @@ impl State {
     }
 
     pub fn inherit_replication(&mut self, replication: u8) {
-        if let Some(Err(fault)) = self.tree.as_mut().map(|tree| tree.inherit_replication(replication)) {
-            self.damaged(&fault);
-        }
+        self.change_tree(|tree| tree.inherit_replication(replication));
     }
 
     /// The leader has changed these attributes of an inode that may be in the copy.
     pub fn leader_set(&mut self, set: &SetAttr, attr: &Attr) {
-        if let Some(Err(fault)) = self.tree.as_mut().map(|tree| dfs_meta::local::follow_leader(tree, set, attr)) {
-            self.damaged(&fault);
-        }
+        self.change_tree(|tree| dfs_meta::local::follow_leader(tree, set, attr));
     }
 
     /// As `decide`, for a change that the leader must check against a quota.
@@ -42,9 +38,6 @@ impl State {
             Some(Ok(Routed::Here | Routed::Both)) => self.ask_both(op, opens),
             Some(Err(fault)) => Err(fault),
         };
-        decided.unwrap_or_else(|fault| {
-            self.damaged(&fault);
-            Decided::ask(0)
-        })
+        self.unless_damaged(decided).unwrap_or(Decided::ask(0))
     }
 }
