@@ -18,8 +18,8 @@ use dfs_proto::msg::meta::{ChunkLocation, MetaRequest, ReplicaAt};
 use dfs_proto::{Capability, ChunkId, Epoch, ErrorKind, Extent, FrameHeader, NodeId, WireError};
 use dfs_rpc::buffers::Buffer;
 use dfs_rpc::{RecvStream, RpcError};
-use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
@@ -116,18 +116,8 @@ impl Reader {
     }
 
     /// Reads the extent from the first replica that delivers all of it, asking each at most once.
+    /// `flows` is set whenever a frame has come over the network.
     pub async fn fetch_from_any(
-        &self,
-        location: &ChunkLocation,
-        extent: &Extent,
-        deadline: Deadline,
-        turn: Option<Turn>,
-    ) -> Result<Bytes, Round> {
-        self.fetch_watched(location, extent, deadline, turn, &AtomicBool::new(false)).await
-    }
-
-    /// As `fetch_from_any`. `flows` is set whenever a frame has come over the network.
-    async fn fetch_watched(
         &self,
         location: &ChunkLocation,
         extent: &Extent,
@@ -148,11 +138,14 @@ impl Reader {
         let mut asked = FuturesUnordered::new();
         let health = &self.datanodes.health;
         let patience = health.patience();
-        let ask = |replica| self.ask_replica(replica, location, extent, capability.clone(), None, flows);
+        let ask = |replica, turn| {
+            let answer = self.ask_replica(replica, location, extent, capability.clone(), turn, flows);
+            answer.map(move |outcome| (replica, outcome))
+        };
         let first = candidates.next();
         // The datanodes that have not answered yet, and when each was asked. The first to finish wins.
         let mut waiting = Vec::from_iter(first.map(|replica| (replica.node, Instant::now())));
-        asked.extend(first.map(|replica| self.ask_replica(replica, location, extent, capability.clone(), turn, flows)));
+        asked.extend(first.map(|replica| ask(replica, turn)));
         loop {
             let wait = if candidates.len() > 0 { deadline.cap(patience) } else { deadline.cap(Duration::MAX / 4) };
             tokio::select! {
@@ -190,7 +183,7 @@ impl Reader {
             }
             if let Some(replica) = candidates.next() {
                 waiting.push((replica.node, Instant::now()));
-                asked.push(ask(replica));
+                asked.push(ask(replica, None));
             }
         }
     }
@@ -249,7 +242,7 @@ impl Reader {
         capability: Capability,
         turn: Option<Turn>,
         flows: &AtomicBool,
-    ) -> (ReplicaAt, Result<Bytes, (Bytes, Miss)>) {
+    ) -> Result<Bytes, (Bytes, Miss)> {
         let _reading = self.datanodes.health.reading(replica.node);
         let chunk = location.chunk;
         // A datanode passes the chunk's file only for a capability that covers all of it.
@@ -264,18 +257,12 @@ impl Reader {
                 };
                 file.read(offset, len, turn).map_err(failed)
             });
-            let outcome = match read.await {
-                Ok(Ok(bytes)) => {
-                    self.local.count_read(replica.node, len);
-                    Ok(bytes)
-                }
-                Ok(Err(missed)) => {
-                    self.local.close_file(chunk, replica.node);
-                    Err(missed)
-                }
-                Err(error) => Err((Bytes::new(), Miss::Away(error.to_string()))),
-            };
-            return (replica, outcome);
+            let read = read.await.map_err(|error| (Bytes::new(), Miss::Away(error.to_string())))?;
+            match read {
+                Ok(_) => self.local.count_read(replica.node, len),
+                Err(_) => self.local.close_file(chunk, replica.node),
+            }
+            return read;
         }
         // Over a network, concurrent reads are faster.
         drop(turn);
@@ -286,18 +273,14 @@ impl Reader {
             // Each byte of a chunk is written once, so a replica that has it has the right value at any epoch.
             false => DataRequest::Read { chunk, epoch: Epoch::FIRST, offset, len, capability },
         };
-        let mut stream = match within(PROGRESS, self.request(&replica, request, len)).await {
-            Ok(stream) => stream,
-            Err(error) => return (replica, Err((Bytes::new(), error.into()))),
+        let requested = within(PROGRESS, self.request(&replica, request, len)).await;
+        let mut stream = requested.map_err(|error| (Bytes::new(), Miss::from(error)))?;
+        let bytes = match sliced {
+            true => ranges::receive(&mut stream.recv, chunk, offset, len, flows).await?,
+            false => receive(&mut stream.recv, chunk, offset, len, flows).await?,
         };
-        let outcome = match sliced {
-            true => ranges::receive(&mut stream.recv, chunk, offset, len, flows).await,
-            false => receive(&mut stream.recv, chunk, offset, len, flows).await,
-        };
-        if outcome.is_ok() {
-            self.streams.keep(stream);
-        }
-        (replica, outcome)
+        self.streams.keep(stream);
+        Ok(bytes)
     }
 
     /// Sends a request for `len` bytes, and returns the stream of its response after the first `ReadReply`.

@@ -305,7 +305,7 @@ impl Group {
             );
             let is_long = is_scan || matches!(request, MetaRequest::Admin(AdminRequest::Diagnose(_)));
             loop {
-                let (at, sent) = (route.at(), Instant::now());
+                let (at, sent) = (route.at, Instant::now());
                 let scanning = is_long.then(|| self.at(at).scans.clone());
                 let within = if is_scan { Duration::MAX } else { deadline.cap(attempt) };
                 let found = tokio::select! {
@@ -328,11 +328,11 @@ impl Group {
                     Found::Leader(index) => {
                         debug!(silent = %self.name(at), next = %self.name(index), "the leader has changed");
                         self.silent(at, sent);
-                        route.go(index);
+                        route.at = index;
                         continue;
                     }
                 };
-                route.go(at);
+                route.at = at;
                 if self.names_a_leader_out_of_reach(&error) {
                     Box::pin(self.learn_from(at)).await;
                 }
@@ -345,7 +345,7 @@ impl Group {
                 reason = Reason::after(reason, self.node(at), &error, attempt);
                 let pause = route.turn(turn, |index| self.is_silent(index));
                 debug!(
-                    node = %self.name(at), %error, next = %self.name(route.at()),
+                    node = %self.name(at), %error, next = %self.name(route.at),
                     "the namenode did not serve the request"
                 );
                 if deadline.cap(Duration::MAX) <= pause {
@@ -355,8 +355,8 @@ impl Group {
                     tokio::time::sleep(pause.mul_f64(rand::random_range(0.5..=1.0))).await;
                     // Another request may have found the leader meanwhile.
                     let leader = *self.leader.borrow();
-                    if !self.is_silent(leader) && self.is_silent(route.at()) {
-                        route.go(leader);
+                    if !self.is_silent(leader) && self.is_silent(route.at) {
+                        route.at = leader;
                     }
                 }
             }
@@ -657,14 +657,6 @@ impl Route {
         Route { count, at: start % count, since_pause: 0, pause: PAUSE_MIN }
     }
 
-    fn at(&self) -> usize {
-        self.at
-    }
-
-    fn go(&mut self, index: usize) {
-        self.at = index;
-    }
-
     /// Chooses the next namenode, and returns how long to wait first.
     fn turn(&mut self, turn: Turn, silent: impl Fn(usize) -> bool) -> Duration {
         self.since_pause += 1;
@@ -725,16 +717,16 @@ mod tests {
         let turn = Turn::after(&not_leader(Some(7)), |id| (id == 7).then_some(2)).unwrap();
         assert_eq!(turn, Turn::Leader(2));
         assert_eq!(route.turn(turn, |_| false), Duration::ZERO);
-        assert_eq!(route.at(), 2);
+        assert_eq!(route.at, 2);
     }
 
     #[test]
     fn a_hint_to_a_silent_leader_leads_elsewhere_after_a_pause() {
         let mut route = Route::new(3, 0);
         assert_eq!(route.turn(Turn::Elsewhere, |index| index == 0), Duration::ZERO);
-        assert_eq!(route.at(), 1);
+        assert_eq!(route.at, 1);
         assert_eq!(route.turn(Turn::Leader(0), |index| index == 0), PAUSE_MIN);
-        assert_eq!(route.at(), 2);
+        assert_eq!(route.at, 2);
     }
 
     #[test]
@@ -751,7 +743,7 @@ mod tests {
         let mut seen = std::collections::BTreeSet::from([3]);
         for _ in 0..4 {
             route.turn(Turn::Elsewhere, |_| true);
-            seen.insert(route.at());
+            seen.insert(route.at);
         }
         assert_eq!(seen.len(), 5);
     }

@@ -196,12 +196,7 @@ impl MetadataCache {
     /// Handles a change by this client that may have been applied, or whose reply may be incomplete.
     pub fn anything_may_have_changed(&self) {
         self.memory.lock().clear();
-        self.invalidate_all();
-    }
-
-    /// Invalidates the kernel's whole cache. Once the client's cache is empty, it cannot tell which inodes a change
-    /// concerns.
-    fn invalidate_all(&self) {
+        // Once the client's cache is empty, it cannot tell which of the kernel's inodes a change concerns.
         let kernel_leases = self.kernel_leases.clone();
         tokio::spawn(async move { kernel_leases.invalidate_all().await });
     }
@@ -221,8 +216,7 @@ impl MetadataCache {
     /// its request before the clear, so its answer is not cached.
     fn over(&self) {
         *self.cache_stream.lock() = None;
-        self.memory.lock().clear();
-        self.invalidate_all();
+        self.anything_may_have_changed();
     }
 
     /// The number under which the namenode knows the session's stream.
@@ -263,30 +257,23 @@ pub(crate) struct Changing<'a> {
     concerned: Concerned,
     asked: Asked,
     removes: bool,
+    /// The directories from which the change moves a name to another directory.
     moves_from: Vec<InodeId>,
     /// The request, from when it is sent until its outcome is known.
     pub in_doubt: Option<RequestId>,
 }
 
 impl Changing<'_> {
-    /// The inodes that the change is known to touch.
-    pub fn inodes(&self) -> &[InodeId] {
-        &self.concerned.inodes
+    /// Invalidates what the kernel caches of the inodes and names that the change is known to touch.
+    pub async fn invalidate_kernel_cache(&self) {
+        // Only existing names can be removed or redirected.
+        let removed = if self.removes { &self.concerned.names[..] } else { &[] };
+        self.cache.kernel_leases.invalidate_for_change(&self.concerned.inodes, removed, &self.moves_from).await;
     }
 
     /// Whether the change adds or removes a name.
     pub fn names_any(&self) -> bool {
         !self.concerned.names.is_empty()
-    }
-
-    /// The existing names that the change may remove or redirect. Newly created names are not among them.
-    pub fn removed(&self) -> &[(InodeId, Name)] {
-        if self.removes { &self.concerned.names } else { &[] }
-    }
-
-    /// The directories from which the change moves a name to another directory.
-    pub fn moves_from(&self) -> &[InodeId] {
-        &self.moves_from
     }
 }
 

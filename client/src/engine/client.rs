@@ -302,10 +302,7 @@ impl Client {
         Box::pin(async move {
             // The guard lasts until the change ends, whatever its outcome.
             let mut changing = self.cache.changing(&op);
-            self.cache
-                .kernel_leases
-                .invalidate_for_change(changing.inodes(), changing.removed(), changing.moves_from())
-                .await;
+            changing.invalidate_kernel_cache().await;
             if self.options.cache_metadata && matches!(op, Op::Rename { .. }) {
                 self.open_files.hurry_if_written();
             }

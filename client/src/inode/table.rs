@@ -52,19 +52,16 @@ impl Files {
 
     /// Returns the attributes with this client's uncommitted changes applied. Also caches them if they are newer.
     pub fn merge(&self, attr: Attr) -> Attr {
-        match self.get(attr.inode) {
-            Some(file) => {
-                let mut inner = file.inner.lock();
-                inner.observe(&attr);
-                // An older answer that arrives late must not show older bytes.
-                if attr.version < inner.attr.version || inner.is_superseded {
-                    inner.merged_attr()
-                } else {
-                    with_writes(attr, &inner)
-                }
-            }
-            None => attr,
+        let Some(file) = self.get(attr.inode) else { return attr };
+        let mut inner = file.inner.lock();
+        inner.observe(&attr);
+        let merged = inner.merged_attr();
+        // An older answer that arrives late must not show older bytes.
+        if attr.version < inner.attr.version || inner.is_superseded {
+            return merged;
         }
+        let Attr { size_bytes, mapped_bytes, atime, mtime, ctime, .. } = merged;
+        Attr { size_bytes, mapped_bytes, atime, mtime, ctime, ..attr }
     }
 
     /// Adds a handle on a file that the namenode may not know yet. The grant arrives once the namenode knows the file.
@@ -159,12 +156,6 @@ impl Files {
             });
         }
     }
-}
-
-fn with_writes(attr: Attr, inner: &Inner) -> Attr {
-    let merged = inner.merged_attr();
-    let Attr { size_bytes, mapped_bytes, atime, mtime, ctime, .. } = merged;
-    Attr { size_bytes, mapped_bytes, atime, mtime, ctime, ..attr }
 }
 
 #[cfg(test)]

@@ -130,7 +130,7 @@ impl Reader {
         };
         let mut round = tokio::select! {
             biased;
-            direct = self.fetch_watched(location, extent, deadline, turn, &flows) => match direct {
+            direct = self.fetch_from_any(location, extent, deadline, turn, &flows) => match direct {
                 Ok(bytes) => {
                     self.stripes.forget(location.chunk);
                     return Ok(bytes);

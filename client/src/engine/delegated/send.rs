@@ -138,33 +138,31 @@ impl Client {
 
     /// A release is a change, whose admission can call `await_replaced`.
     fn release_boxed(self: Arc<Self>, inodes: Vec<InodeId>) -> Boxed<'static, ()> {
-        Box::pin(async move { self.release_all(inodes).await })
-    }
-
-    async fn release_all(self: &Arc<Self>, inodes: Vec<InodeId>) {
-        let mut releasing = Vec::new();
-        for inode in inodes {
-            match self.releasing(inode).await {
-                Some(guard) => releasing.push(guard),
-                None => self.lost_its_name(inode).await,
+        Box::pin(async move {
+            let mut releasing = Vec::new();
+            for inode in inodes {
+                match self.releasing(inode).await {
+                    Some(guard) => releasing.push(guard),
+                    None => self.lost_its_name(inode).await,
+                }
             }
-        }
-        let closed: Vec<_> = releasing.iter().map(|guard| guard.inode).collect();
-        if closed.is_empty() {
-            return;
-        }
-        if let Err(error) = self.mutate(&Caller::ROOT, Op::Release { inodes: closed.clone() }).await {
-            // The end of the session releases them.
-            debug!(%error, "failed to release replaced files");
-        }
-        for inode in closed {
-            // A program may have opened the file before it was released.
-            if self.files.is_open(inode) {
-                self.lost_its_name(inode).await;
-            } else if let Some(file) = self.files.get(inode) {
-                self.discard_removed(&file);
+            let closed: Vec<_> = releasing.iter().map(|guard| guard.inode).collect();
+            if closed.is_empty() {
+                return;
             }
-        }
+            if let Err(error) = self.mutate(&Caller::ROOT, Op::Release { inodes: closed.clone() }).await {
+                // The end of the session releases them.
+                debug!(%error, "failed to release replaced files");
+            }
+            for inode in closed {
+                // A program may have opened the file before it was released.
+                if self.files.is_open(inode) {
+                    self.lost_its_name(inode).await;
+                } else if let Some(file) = self.files.get(inode) {
+                    self.discard_removed(&file);
+                }
+            }
+        })
     }
 
     /// Sends an operation on a session's delegated directories, and waits without a deadline. The delegations end with

@@ -6,6 +6,7 @@
 mod plan;
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use dfs_proto::Extent;
@@ -102,7 +103,8 @@ impl Client {
         match fetch {
             Fetch::Range(range, sender) => {
                 let Some(location) = self.reads.location_of(&range) else { return };
-                let fetched = reader.fetch_from_any(&location, &range, Deadline::after(reader.overdue()), None).await;
+                let (deadline, flows) = (Deadline::after(reader.overdue()), AtomicBool::new(false));
+                let fetched = reader.fetch_from_any(&location, &range, deadline, None, &flows).await;
                 let _ = sender.send(fetched.unwrap_or_else(|round| round.front));
             }
             Fetch::Files(extents, senders) => {
