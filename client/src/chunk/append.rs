@@ -335,18 +335,8 @@ fn frames_of(at: u32, len: u32) -> u32 {
 
 /// Where the frames of a run at `at` start and end, relative to the run.
 pub(crate) fn frame_bounds(at: u32, len: u32) -> impl Iterator<Item = (u32, u32)> {
-    let first = (FRAME_CUT - at % FRAME_CUT).min(len);
-    let mut start = 0;
-    let mut end = first;
-    std::iter::from_fn(move || {
-        if start == end {
-            return None;
-        }
-        let frame = (start, end);
-        start = end;
-        end = (end + FRAME_CUT).min(len);
-        Some(frame)
-    })
+    let first = (len > 0).then(|| (0, (FRAME_CUT - at % FRAME_CUT).min(len)));
+    std::iter::successors(first, move |&(_, end)| (end < len).then(|| (end, (end + FRAME_CUT).min(len))))
 }
 
 #[cfg(test)]

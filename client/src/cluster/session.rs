@@ -198,13 +198,9 @@ pub(crate) struct Sessions {
 
 impl Sessions {
     pub fn new(group: Arc<Group>, description: &str) -> Sessions {
-        let mut end = description.len().min(DESCRIPTION_MAX);
-        while !description.is_char_boundary(end) {
-            end -= 1;
-        }
         Sessions {
             group,
-            description: description[..end].to_owned(),
+            description: description[..description.floor_char_boundary(DESCRIPTION_MAX)].to_owned(),
             current: Mutex::new(None),
             opening: tokio::sync::Mutex::new(()),
         }

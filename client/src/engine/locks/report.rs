@@ -116,5 +116,6 @@ fn user_of(process: u32) -> Option<LockUser> {
 }
 
 fn shortened(text: &str, bytes_max: usize) -> String {
-    text.trim().char_indices().take_while(|(at, c)| at + c.len_utf8() <= bytes_max).map(|(_, c)| c).collect()
+    let text = text.trim();
+    text[..text.floor_char_boundary(bytes_max)].to_owned()
 }

@@ -292,8 +292,8 @@ fn add_to_index(folder: &Path, line: &str) -> io::Result<()> {
 
 pub(super) fn file_name(number: u64, path: &str) -> String {
     let name = path.rsplit('/').next().unwrap_or(path);
-    let start = (name.len().saturating_sub(NAME_BYTES_MAX)..name.len()).find(|at| name.is_char_boundary(*at));
-    format!("{number}-{}", &name[start.unwrap_or(0)..])
+    let start = name.ceil_char_boundary(name.len().saturating_sub(NAME_BYTES_MAX));
+    format!("{number}-{}", &name[start..])
 }
 
 /// `whole`, or the ranges that the pieces cover as `OFFSET+LENGTH`.
