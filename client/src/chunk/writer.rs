@@ -420,9 +420,8 @@ impl ChunkWriter {
         }
         for id in settled.failed {
             let Some(placed) = self.state.lock().owners.remove(&id) else { continue };
-            match placed.owner {
-                Owner::Listener(listener) => listener.failed(),
-                Owner::Direct(_) | Owner::Record => {}
+            if let Owner::Listener(listener) = placed.owner {
+                listener.failed();
             }
         }
         if std::mem::take(&mut self.state.lock().commit_waits) {

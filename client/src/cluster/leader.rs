@@ -337,9 +337,8 @@ impl Group {
                     Box::pin(self.learn_from(at)).await;
                 }
                 route.count = self.len();
-                let turn = match Turn::after(&error, |id| self.index_of(id)) {
-                    Some(turn) => turn,
-                    None => return Err(CallError { error: error.into(), unknown }),
+                let Some(turn) = Turn::after(&error, |id| self.index_of(id)) else {
+                    return Err(CallError { error: error.into(), unknown });
                 };
                 unknown |= may_have_arrived(&error);
                 reason = Reason::after(reason, self.node(at), &error, attempt);

@@ -245,16 +245,13 @@ impl Client {
         Box::pin(async move {
             crate::engine::delegated::syncs::await_content(self, file.inode, self.deadline()).await?;
             file.inner.lock().require_not_superseded()?;
-            if let Some(session) = self.sessions.current()
-                && let Some(grant) = file.inner.lock().grant(write, session.id())
-            {
+            let known = || self.sessions.current().and_then(|session| file.inner.lock().grant(write, session.id()));
+            if let Some(grant) = known() {
                 return Ok(grant);
             }
             // The grant may come with the reply to the queued changes.
             self.wait_until_reported(file.inode).await?;
-            if let Some(session) = self.sessions.current()
-                && let Some(grant) = file.inner.lock().grant(write, session.id())
-            {
+            if let Some(grant) = known() {
                 return Ok(grant);
             }
             let caller = {

@@ -32,7 +32,7 @@ use crate::chunk::disk_cache::DiskCache;
 use crate::chunk::read_order::Turn;
 use crate::chunk::reader::Reader;
 use crate::config::Options;
-use crate::deadline::timed_out;
+use crate::deadline::{Deadline, timed_out};
 use crate::engine::client::Client;
 use crate::engine::open::Handle;
 use crate::engine::read::fetch::Moved;
@@ -350,32 +350,7 @@ impl Client {
                     if turn.take().is_some() {
                         self.note_prefetched(file, start, extents.len());
                     }
-                    let mut buffer = BytesMut::zeroed((end - start) as usize);
-                    let left = Box::pin(self.read_fragments(file, &extents, start, &mut buffer, deadline)).await;
-                    let mut pieces = stream::iter(left)
-                        .map(|extent| async move { (extent, self.fetch(file, &extent, deadline, None).await) })
-                        .buffered(FETCHES);
-                    // Take the results in order, so that all data before a failure is complete when the failure is
-                    // seen.
-                    let mut outcome = Ok(None);
-                    while let Some((extent, fetched)) = pieces.next().await {
-                        match fetched {
-                            Ok(Front { bytes, rest }) => {
-                                let at = (extent.file_offset - start) as usize;
-                                buffer[at..at + bytes.len()].copy_from_slice(&bytes);
-                                if rest.is_some() {
-                                    buffer.truncate(at + bytes.len());
-                                    outcome = Ok(rest);
-                                    break;
-                                }
-                            }
-                            Err(Moved) => {
-                                outcome = Err(Moved);
-                                break;
-                            }
-                        }
-                    }
-                    outcome.map(|rest| Front { bytes: buffer.freeze(), rest })
+                    self.fetch_pieces(file, &extents, start..end, deadline).await
                 }
             };
             match fetched {
@@ -396,6 +371,32 @@ impl Client {
             }
             tokio::time::sleep(deadline.cap(PAUSE)).await;
         }
+    }
+
+    /// Reads a range that consists of these extents and of holes.
+    async fn fetch_pieces(
+        self: &Arc<Self>,
+        file: &Arc<FileState>,
+        extents: &[Extent],
+        Range { start, end }: Range<u64>,
+        deadline: Deadline,
+    ) -> std::result::Result<Front, Moved> {
+        let mut buffer = BytesMut::zeroed((end - start) as usize);
+        let left = Box::pin(self.read_fragments(file, extents, start, &mut buffer, deadline)).await;
+        let mut pieces = stream::iter(left)
+            .map(|extent| async move { (extent, self.fetch(file, &extent, deadline, None).await) })
+            .buffered(FETCHES);
+        // Take the results in order, so that all data before a failure is complete when the failure is seen.
+        while let Some((extent, fetched)) = pieces.next().await {
+            let Front { bytes, rest } = fetched?;
+            let at = (extent.file_offset - start) as usize;
+            buffer[at..at + bytes.len()].copy_from_slice(&bytes);
+            if rest.is_some() {
+                buffer.truncate(at + bytes.len());
+                return Ok(Front { bytes: buffer.freeze(), rest });
+            }
+        }
+        Ok(Front::all(buffer.freeze()))
     }
 }
 

@@ -65,7 +65,6 @@ impl ExtentMap {
     pub fn overwrite(&mut self, from: u64, to: u64, extents: &[Extent]) {
         if self.known.is_empty() || self.version != from {
             self.clear();
-            self.version = to;
         }
         self.version = to;
         if self.extents.len() + extents.len() > EXTENTS_MAX {

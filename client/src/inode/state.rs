@@ -160,7 +160,7 @@ impl Inner {
     /// The attributes as this client's applications see them, including their uncommitted writes.
     pub fn merged_attr(&self) -> Attr {
         let mut attr = self.attr.clone();
-        attr.size_bytes = attr.size_bytes.max(self.writes.end());
+        attr.size_bytes = self.size();
         // An overwrite counts twice until its commit, but the total never exceeds the size. Buffered bytes must count,
         // because programs treat a file that uses less than its size as sparse.
         attr.mapped_bytes = (attr.mapped_bytes + self.writes.bytes()).min(attr.size_bytes).max(attr.mapped_bytes);
@@ -354,7 +354,7 @@ impl Inner {
 
     /// The end of a read of `len` bytes, limited to the size of the file.
     pub fn end_of_read(&self, offset: u64, len: usize) -> u64 {
-        let end = self.attr.size_bytes.max(self.writes.end()).min(offset.saturating_add(len as u64));
+        let end = self.size().min(offset.saturating_add(len as u64));
         self.truncating_to.upgrade().map_or(end, |size| end.min(*size))
     }
 

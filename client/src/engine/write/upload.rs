@@ -71,7 +71,7 @@ impl Inner {
         let left = self.writes.is_all_journaled();
         if left {
             // The next read fetches the file's new extents.
-            self.attr.size_bytes = self.attr.size_bytes.max(self.writes.end());
+            self.attr.size_bytes = self.size();
             self.map.clear();
             self.blocks.clear();
         }

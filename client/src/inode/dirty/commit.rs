@@ -117,7 +117,7 @@ impl WriteState {
         self.sent_times = Vec::new();
         let before = self.bytes;
         self.segments.retain(|_, segment| {
-            let done = matches!(segment.place, Place::Acked { committing: true, .. });
+            let done = segment.is_committing();
             if done {
                 self.bytes -= segment.len();
             }
@@ -150,7 +150,7 @@ impl WriteState {
     fn inherit(&mut self, start: u64, end: u64, oldest: u64) {
         let first = self.segments.range(..=start).next_back().map_or(start, |(&first, _)| first);
         for (&at, segment) in self.segments.range_mut(first..end) {
-            let is_newer = !matches!(segment.place, Place::Acked { committing: true, .. }) && segment.sequence > oldest;
+            let is_newer = !segment.is_committing() && segment.sequence > oldest;
             if at + segment.len() <= start || !is_newer {
                 continue;
             }
