@@ -2,15 +2,16 @@
 //! paths below a mount point and may choose the cluster, and then expands globs once it is connected.
 
 mod ambiguity;
+mod each;
 mod glob;
 pub mod kernel;
 mod locate;
 pub mod mounts;
 mod view;
 
+pub use self::each::{Effect, expand_all, for_each, for_each_in};
 pub use self::glob::{
-    destination, expand, expand_all, expand_all_to_change, expand_completely, expand_one, expand_to_change, matches,
-    matches_to_change, new_name,
+    destination, expand, expand_completely, expand_one, expand_to_change, matches, matches_to_change, new_name,
 };
 pub use self::locate::{Intent, locate, locate_for, locate_optional, locate_to_read, require_cluster_path};
 pub use self::view::{View, path_of, require_changeable, require_writable, require_writable_entries};

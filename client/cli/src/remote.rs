@@ -11,7 +11,8 @@ use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
 
-use crate::error::{Failure, Result};
+use crate::error::{Failure, Result, Tally};
+use crate::output::Output;
 use crate::path::DfsPath;
 
 #[derive(Clone)]
@@ -248,6 +249,16 @@ impl Walk<'_> {
             };
             self.enter(&path, &attr);
             return Ok(Some(Visit { path, attr, depth }));
+        }
+    }
+
+    /// As `next`, but it reports each error, counts it in `tally`, and continues.
+    pub async fn next_reporting(&mut self, out: &Output, tally: &mut Tally) -> Result<Option<Visit>> {
+        loop {
+            match self.next().await {
+                Err(failure) => out.keep_going(tally, Err(failure))?,
+                next => return next,
+            }
         }
     }
 

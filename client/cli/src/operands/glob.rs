@@ -6,7 +6,7 @@ use dfs_client::files::reserved::Reserved;
 use dfs_proto::{Attr, ErrorKind, FileKind, Name};
 
 use crate::context::Context;
-use crate::error::{Exit, Failure, Result, Tally};
+use crate::error::{Exit, Failure, Result};
 use crate::path::{DfsPath, parse_name};
 use crate::pattern::{Pattern, Syntax, Wildcards, split_alternatives, wildcards};
 use crate::remote::{Purpose, Remote};
@@ -107,36 +107,6 @@ fn require_any(path: &DfsPath, paths: Vec<DfsPath>) -> Result<Vec<DfsPath>> {
         return Err(Failure::of(ErrorKind::NotFound, message).at(path));
     }
     Ok(paths)
-}
-
-/// Expands all operands before the command changes anything. One that fails is reported and counted in `tally`.
-pub async fn expand_all(
-    context: &Context,
-    remote: &Remote,
-    paths: &[DfsPath],
-    tally: &mut Tally,
-) -> Result<Vec<DfsPath>> {
-    let mut all = Vec::new();
-    for path in paths {
-        let expanded = expand(context, remote, path).await;
-        context.out.keep_going(tally, expanded.map(|paths| all.extend(paths)))?;
-    }
-    Ok(all)
-}
-
-/// As `expand_all`, by the rule of `expand_to_change`.
-pub async fn expand_all_to_change(
-    context: &Context,
-    remote: &Remote,
-    paths: &[DfsPath],
-    tally: &mut Tally,
-) -> Result<Vec<DfsPath>> {
-    let mut all = Vec::new();
-    for path in paths {
-        let expanded = expand_to_change(context, remote, path).await;
-        context.out.keep_going(tally, expanded.map(|paths| all.extend(paths)))?;
-    }
-    Ok(all)
 }
 
 /// As `expand`, for a command that takes one path.

@@ -1,9 +1,11 @@
-use dfs_proto::{Attr, SetAttr};
+use dfs_proto::SetAttr;
 
+use crate::attributes::{self, Scope};
 use crate::context::Context;
 use crate::error::Result;
 use crate::operands;
 use crate::path::DfsPath;
+use crate::remote::Purpose;
 use crate::users::parse_owner;
 
 /// Change owner and group
@@ -25,8 +27,9 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate(context, &mut args.paths).await?;
     operands::require_writable(&args.paths).await?;
     let (uid, gid) = parse_owner(&args.owner)?;
-    let change = |_: &Attr| Some(SetAttr { uid, gid, ..SetAttr::default() });
-    context
-        .with_remote(async |remote| super::chmod::set_attrs(context, remote, &args.paths, args.recursive, change).await)
-        .await
+    let scope = Scope { recursive: args.recursive, skips_links: false, follow: true, purpose: Purpose::Change };
+    attributes::for_each(context, &args.paths, scope, async |remote, _, attr| {
+        attributes::set(remote, attr.inode, SetAttr { uid, gid, ..SetAttr::default() }).await
+    })
+    .await
 }

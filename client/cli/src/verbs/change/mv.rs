@@ -8,7 +8,7 @@ use dfs_trees::moving::{Move, crosses_groups};
 
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
-use crate::operands;
+use crate::operands::{self, Effect};
 use crate::path::DfsPath;
 use crate::remote::Remote;
 
@@ -49,8 +49,8 @@ async fn move_all(context: &Context, mut args: Args, has_copied: &Cell<bool>) ->
         .with_remote(async |remote| {
             let mut tally = Tally::default();
             let operand_count = sources.len();
-            let sources = &operands::expand_all_to_change(context, remote, sources, &mut tally).await?;
-            operands::require_changeable(remote, sources, false, false).await?;
+            let effect = Effect::Changes { follow: false, is_tree: false };
+            let sources = &operands::expand_all(context, remote, sources, effect, &mut tally).await?;
             let destination = &operands::destination(context, remote, destination, sources.len()).await?;
             let into = remote.find(destination).await?.is_some_and(|attr| attr.kind == FileKind::Directory);
             if sources.len().max(operand_count) > 1 && !into {

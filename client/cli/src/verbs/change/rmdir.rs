@@ -1,6 +1,6 @@
 use crate::context::Context;
-use crate::error::{Failure, Result, Tally};
-use crate::operands;
+use crate::error::{Failure, Result};
+use crate::operands::{self, Effect};
 use crate::path::DfsPath;
 use crate::remote::Remote;
 
@@ -15,18 +15,8 @@ pub struct Args {
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate(context, &mut args.paths).await?;
     operands::require_writable_entries(&args.paths).await?;
-    context
-        .with_remote(async |remote| {
-            let mut tally = Tally::default();
-            let paths = operands::expand_all_to_change(context, remote, &args.paths, &mut tally).await?;
-            operands::require_changeable(remote, &paths, false, false).await?;
-            for path in &paths {
-                let done = remove(remote, path).await;
-                context.out.keep_going(&mut tally, done)?;
-            }
-            tally.end()
-        })
-        .await
+    let effect = Effect::Changes { follow: false, is_tree: false };
+    operands::for_each(context, &args.paths, effect, async |remote, path, _| remove(remote, path).await).await
 }
 
 async fn remove(remote: &Remote, path: &DfsPath) -> Result {

@@ -1,6 +1,6 @@
 use std::path::{Path, PathBuf};
 
-use dfs_proto::{Attr, ErrorKind, FileKind};
+use dfs_proto::{ErrorKind, FileKind};
 
 use crate::attributes::acl::{Acls, Change, Entry, parse_entries};
 use crate::attributes::{self, Scope};
@@ -77,20 +77,16 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     let sets_default = change.set.iter().chain(&change.edits).any(|entry| entry.default);
     operands::locate(context, &mut args.paths).await?;
     operands::require_writable(&args.paths).await?;
-    let scope = Scope { recursive: args.recursive, follow: true, purpose: Purpose::Change };
-    context
-        .with_remote(async |remote| {
-            let apply = async |_: &DfsPath, attr: &Attr| {
-                let is_directory = attr.kind == FileKind::Directory;
-                if sets_default && !is_directory && !args.recursive {
-                    return Err(Failure::of(ErrorKind::NotADirectory, "only a directory can have a default ACL"));
-                }
-                let old = Acls::load(remote, attr).await?;
-                old.changed(&change, is_directory)?.store(remote, attr, &old).await
-            };
-            attributes::for_each(context, remote, &args.paths, scope, apply).await
-        })
-        .await
+    let scope = Scope { recursive: args.recursive, skips_links: true, follow: true, purpose: Purpose::Change };
+    attributes::for_each(context, &args.paths, scope, async |remote, _, attr| {
+        let is_directory = attr.kind == FileKind::Directory;
+        if sets_default && !is_directory && !args.recursive {
+            return Err(Failure::of(ErrorKind::NotADirectory, "only a directory can have a default ACL"));
+        }
+        let old = Acls::load(remote, attr).await?;
+        old.changed(&change, is_directory)?.store(remote, attr, &old).await
+    })
+    .await
 }
 
 fn entries(args: &Args, typed: &[String], file: Option<&Path>, removes: bool) -> Result<Vec<Entry>> {

@@ -1,7 +1,7 @@
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
-use dfs_proto::{Attr, XattrMode, XattrName, XattrValue};
+use dfs_proto::{XattrMode, XattrName, XattrValue};
 
 use crate::attributes::{self, Scope, encoding};
 use crate::context::Context;
@@ -49,21 +49,15 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     let value = XattrValue::new(value).map_err(|error| Failure::usage(error.to_string()))?;
     operands::locate(context, &mut args.paths).await?;
     operands::require_writable(&args.paths).await?;
-    let scope = Scope { recursive: false, follow: !args.no_dereference, purpose: Purpose::Change };
-    context
-        .with_remote(async |remote| {
-            let apply = async |_: &DfsPath, attr: &Attr| {
-                let done = match args.remove {
-                    Some(_) => remote.dfs.remove_xattr(&remote.caller, attr.inode, &name).await,
-                    None => {
-                        remote.dfs.set_xattr(&remote.caller, attr.inode, &name, value.clone(), XattrMode::Set).await
-                    }
-                };
-                done.map(drop).map_err(Failure::from)
-            };
-            attributes::for_each(context, remote, &args.paths, scope, apply).await
-        })
-        .await
+    let scope = Scope { recursive: false, skips_links: false, follow: !args.no_dereference, purpose: Purpose::Change };
+    attributes::for_each(context, &args.paths, scope, async |remote, _, attr| {
+        let done = match args.remove {
+            Some(_) => remote.dfs.remove_xattr(&remote.caller, attr.inode, &name).await,
+            None => remote.dfs.set_xattr(&remote.caller, attr.inode, &name, value.clone(), XattrMode::Set).await,
+        };
+        done.map(drop).map_err(Failure::from)
+    })
+    .await
 }
 
 /// Reads a name as `getfattr` prints it.

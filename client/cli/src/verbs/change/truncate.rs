@@ -1,8 +1,8 @@
 use dfs_proto::{ErrorKind, FileKind, SetAttr};
 
 use crate::context::Context;
-use crate::error::{Failure, Result, Tally};
-use crate::operands;
+use crate::error::{Failure, Result};
+use crate::operands::{self, Effect};
 use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::units::parse_size;
@@ -21,18 +21,8 @@ pub struct Args {
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate(context, &mut args.paths).await?;
     operands::require_writable(&args.paths).await?;
-    context
-        .with_remote(async |remote| {
-            let mut tally = Tally::default();
-            let paths = operands::expand_all_to_change(context, remote, &args.paths, &mut tally).await?;
-            operands::require_changeable(remote, &paths, true, false).await?;
-            for path in &paths {
-                let done = truncate(&args, remote, path).await;
-                context.out.keep_going(&mut tally, done)?;
-            }
-            tally.end()
-        })
-        .await
+    let effect = Effect::Changes { follow: true, is_tree: false };
+    operands::for_each(context, &args.paths, effect, async |remote, path, _| truncate(&args, remote, path).await).await
 }
 
 async fn truncate(args: &Args, remote: &Remote, path: &DfsPath) -> Result {

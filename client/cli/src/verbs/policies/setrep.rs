@@ -5,11 +5,12 @@ use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::policy::Coding;
 use dfs_proto::{Attr, FileKind, InodeId, SetAttr};
 
+use crate::attributes::{self, Scope};
 use crate::context::Context;
-use crate::error::{Failure, Result, Tally};
-use crate::operands;
+use crate::error::{Result, Tally};
+use crate::operands::{self, Effect};
 use crate::path::DfsPath;
-use crate::remote::Remote;
+use crate::remote::{Purpose, Remote};
 
 /// Set the replication factor of files
 #[derive(clap::Args, Debug)]
@@ -30,16 +31,21 @@ pub struct Args {
 
 const POLL: Duration = Duration::from_millis(500);
 
+const SCOPE: Scope = Scope { recursive: true, skips_links: true, follow: true, purpose: Purpose::Change };
+
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate(context, &mut args.paths).await?;
     operands::require_writable(&args.paths).await?;
+    let change = async |remote: &Remote, _: &DfsPath, attr: &Attr| {
+        let set = SetAttr { replication: Some(args.copies), ..SetAttr::default() };
+        if attr.kind == FileKind::File { attributes::set(remote, attr.inode, set).await } else { Ok(()) }
+    };
     context
         .with_remote(async |remote| {
-            let change = |attr: &Attr| {
-                let set = SetAttr { replication: Some(args.copies), ..SetAttr::default() };
-                (attr.kind == FileKind::File).then_some(set)
-            };
-            crate::verbs::change::chmod::set_attrs(context, remote, &args.paths, true, change).await?;
+            operands::for_each_in(context, remote, &args.paths, SCOPE.effect(), async |remote, path, tally| {
+                SCOPE.walk(context, remote, path, tally, &change).await
+            })
+            .await?;
             warn_of_erasure_coding(context, &args, remote).await;
             if args.wait { wait(context, &args, remote).await } else { Ok(()) }
         })
@@ -52,7 +58,8 @@ async fn warn_of_erasure_coding(context: &Context, args: &Args, remote: &Remote)
     if !remote.dfs.stripe_status().await.is_ok_and(|status| status.counts.coded > 0) {
         return;
     }
-    for path in operands::expand_all(context, remote, &args.paths, &mut Tally::default()).await.unwrap_or_default() {
+    let paths = operands::expand_all(context, remote, &args.paths, Effect::Reads, &mut Tally::default()).await;
+    for path in paths.unwrap_or_default() {
         let Ok(attr) = remote.stat(&path).await else { continue };
         let Ok(effective_policy) = remote.dfs.effective_policy(attr.inode).await else { continue };
         if let Some(Coding::Erasure { scheme, .. }) = effective_policy.policy.coding {
@@ -68,9 +75,7 @@ async fn warn_of_erasure_coding(context: &Context, args: &Args, remote: &Remote)
 
 async fn wait(context: &Context, args: &Args, remote: &Remote) -> Result {
     let mut tally = Tally::default();
-    let paths = operands::expand_all_to_change(context, remote, &args.paths, &mut tally).await?;
-    operands::require_changeable(remote, &paths, true, true).await?;
-    for path in &paths {
+    for path in &operands::expand_all(context, remote, &args.paths, SCOPE.effect(), &mut tally).await? {
         let mut walk = remote.walk(path, true, remote.counting().await?).await?;
         while let Some(visit) = walk.next().await? {
             if visit.attr.kind != FileKind::File {
@@ -88,7 +93,7 @@ async fn wait(context: &Context, args: &Args, remote: &Remote) -> Result {
 /// replication factor shares the chunk. Ctrl-C or an unreachable cluster ends the wait.
 async fn wait_for_file(remote: &Remote, inode: InodeId) -> Result {
     loop {
-        let info = remote.dfs.file_info(inode).await.map_err(Failure::from)?;
+        let info = remote.dfs.file_info(inode).await?;
         let short = info.chunks.iter().filter(|chunk| chunk.sealed).any(|chunk| {
             let live = chunk.replicas.iter().filter(|(_, liveness)| *liveness == Liveness::Live).count();
             live != usize::from(chunk.target)

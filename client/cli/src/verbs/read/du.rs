@@ -6,7 +6,7 @@ use std::collections::HashSet;
 
 use crate::context::Context;
 use crate::error::{Result, Tally};
-use crate::operands;
+use crate::operands::{self, Effect};
 use crate::output::put_bytes;
 use crate::path::DfsPath;
 use crate::remote::Remote;
@@ -36,17 +36,10 @@ struct Sum {
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate_to_read(context, &mut args.paths).await?;
-    context
-        .with_remote(async |remote| {
-            let mut tally = Tally::default();
-            let paths = operands::expand_all(context, remote, &args.paths, &mut tally).await?;
-            for path in &paths {
-                let done = sum_operand(context, &args, remote, path, &mut tally).await;
-                context.out.keep_going(&mut tally, done)?;
-            }
-            tally.end()
-        })
-        .await
+    operands::for_each(context, &args.paths, Effect::Reads, async |remote, path, tally| {
+        sum_operand(context, &args, remote, path, tally).await
+    })
+    .await
 }
 
 async fn sum_operand(context: &Context, args: &Args, remote: &Remote, path: &DfsPath, tally: &mut Tally) -> Result {
@@ -61,15 +54,7 @@ async fn sum_operand(context: &Context, args: &Args, remote: &Remote, path: &Dfs
     let mut seen = HashSet::new();
     let mut coded = Coded::new(remote).await;
     let mut walk = remote.walk(path, false, remote.counting().await?).await?;
-    loop {
-        let visit = match walk.next().await {
-            Ok(Some(visit)) => visit,
-            Ok(None) => break,
-            Err(failure) => {
-                context.out.keep_going(tally, Err(failure))?;
-                continue;
-            }
-        };
+    while let Some(visit) = walk.next_reporting(&context.out, tally).await? {
         if coded.files.len() == STORED_FILES_MAX || (visit.depth == 1 && !args.summarize) {
             coded.correct(remote, &mut total, &mut part).await?;
         }

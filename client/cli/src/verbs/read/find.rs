@@ -3,12 +3,11 @@ mod criteria;
 use std::ffi::OsString;
 
 use dfs_proto::FileKind;
-use serde_json::Value;
 
 use self::criteria::{AgeTest, SizeTest};
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
-use crate::operands;
+use crate::operands::{self, Effect};
 use crate::path::DfsPath;
 use crate::pattern::{Pattern, Syntax};
 use crate::remote::{Purpose, Remote, Visit};
@@ -56,17 +55,10 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     for (pattern, syntax) in [(&args.name, Syntax::Name), (&args.iname, Syntax::CaselessName)] {
         patterns.extend(pattern.as_ref().map(|pattern| Pattern::new(pattern.as_encoded_bytes(), syntax)).transpose()?);
     }
-    context
-        .with_remote(async |remote| {
-            let mut tally = Tally::default();
-            let paths = operands::expand_all(context, remote, &args.paths, &mut tally).await?;
-            for path in &paths {
-                let done = search(context, &args, &patterns, remote, path, &mut tally).await;
-                context.out.keep_going(&mut tally, done)?;
-            }
-            tally.end()
-        })
-        .await
+    operands::for_each(context, &args.paths, Effect::Reads, async |remote, path, tally| {
+        search(context, &args, &patterns, remote, path, tally).await
+    })
+    .await
 }
 
 async fn search(
@@ -79,15 +71,7 @@ async fn search(
 ) -> Result {
     let now_s = jiff::Timestamp::now().as_second();
     let mut walk = remote.walk(path, false, Purpose::Show).await?;
-    loop {
-        let visit = match walk.next().await {
-            Ok(Some(visit)) => visit,
-            Ok(None) => return Ok(()),
-            Err(failure) => {
-                context.out.keep_going(tally, Err(failure))?;
-                continue;
-            }
-        };
+    while let Some(visit) = walk.next_reporting(&context.out, tally).await? {
         if args.maxdepth.is_some_and(|deepest| visit.depth >= deepest) {
             walk.skip_below(&visit);
         }
@@ -95,6 +79,7 @@ async fn search(
             print(context, args, &visit)?;
         }
     }
+    Ok(())
 }
 
 fn matches(args: &Args, patterns: &[Pattern], visit: &Visit, now_s: i64) -> bool {
@@ -110,8 +95,7 @@ fn print(context: &Context, args: &Args, visit: &Visit) -> Result {
         return context.out.bytes(&[&context.out.name(&visit.path.to_bytes())[..], b"\0"].concat());
     }
     if context.out.json {
-        let object: Value = super::stat::object(&visit.path, &visit.attr);
-        return context.out.object(object);
+        return context.out.object(super::stat::object(&visit.path, &visit.attr));
     }
     context.out.line(context.out.name(&visit.path.to_bytes()))
 }

@@ -48,14 +48,11 @@ pub struct Args {
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate_to_read(context, &mut args.paths).await?;
-    let scope = Scope { recursive: args.recursive, follow: true, purpose: Purpose::Show };
-    context
-        .with_remote(async |remote| {
-            let show =
-                async |path: &DfsPath, attr: &Attr| print(context, &args, path, attr, Acls::load(remote, attr).await?);
-            attributes::for_each(context, remote, &args.paths, scope, show).await
-        })
-        .await
+    let scope = Scope { recursive: args.recursive, skips_links: true, follow: true, purpose: Purpose::Show };
+    attributes::for_each(context, &args.paths, scope, async |remote, path, attr| {
+        print(context, &args, path, attr, Acls::load(remote, attr).await?)
+    })
+    .await
 }
 
 fn print(context: &Context, args: &Args, path: &DfsPath, attr: &Attr, acls: Acls) -> Result {

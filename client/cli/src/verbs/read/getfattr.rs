@@ -48,15 +48,12 @@ pub struct Args {
 pub async fn run(context: &Context, mut args: Args) -> Result {
     let name = args.name.as_deref().map(crate::verbs::change::setfattr::parse_name).transpose()?;
     operands::locate_to_read(context, &mut args.paths).await?;
-    let scope = Scope { recursive: args.recursive, follow: !args.no_dereference, purpose: Purpose::Show };
-    context
-        .with_remote(async |remote| {
-            let show = async |path: &DfsPath, attr: &Attr| {
-                print(context, &args, path, &load(&args, remote, attr, name.as_ref()).await?)
-            };
-            attributes::for_each(context, remote, &args.paths, scope, show).await
-        })
-        .await
+    let follow = !args.no_dereference;
+    let scope = Scope { recursive: args.recursive, skips_links: follow, follow, purpose: Purpose::Show };
+    attributes::for_each(context, &args.paths, scope, async |remote, path, attr| {
+        print(context, &args, path, &load(&args, remote, attr, name.as_ref()).await?)
+    })
+    .await
 }
 
 /// Names, with their values if those are to be printed.

@@ -1,6 +1,6 @@
 use crate::context::Context;
-use crate::error::{Result, Tally};
-use crate::operands;
+use crate::error::Result;
+use crate::operands::{self, Effect};
 use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::transfer::{READ_BYTES, read_ahead};
@@ -25,17 +25,10 @@ const LINES_READ_BYTES: u64 = 64 << 10;
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate_to_read(context, &mut args.paths).await?;
-    context
-        .with_remote(async |remote| {
-            let mut tally = Tally::default();
-            let paths = operands::expand_all(context, remote, &args.paths, &mut tally).await?;
-            for path in &paths {
-                let done = print(context, &args, remote, path).await.map_err(|failure| failure.at(path));
-                context.out.keep_going(&mut tally, done)?;
-            }
-            tally.end()
-        })
-        .await
+    operands::for_each(context, &args.paths, Effect::Reads, async |remote, path, _| {
+        print(context, &args, remote, path).await.map_err(|failure| failure.at(path))
+    })
+    .await
 }
 
 async fn print(context: &Context, args: &Args, remote: &Remote, path: &DfsPath) -> Result {

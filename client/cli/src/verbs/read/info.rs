@@ -16,14 +16,15 @@ use crate::units::ago_s;
 
 pub use self::stripes::Stripes;
 use crate::context::Context;
-use crate::error::{Failure, Result, Tally};
+use crate::error::{Failure, Result};
 use crate::node_names::NodeNames;
+use crate::operands::{self, Effect};
 use crate::output::{Tone, put_bytes};
 use crate::path::DfsPath;
 use crate::placement::Reasons;
 use crate::remote::Remote;
 use crate::text::{self, plural};
-use crate::{operands, units};
+use crate::units;
 
 /// Show the extents, chunks and replica locations of files
 #[derive(clap::Args, Debug)]
@@ -36,17 +37,10 @@ pub struct Args {
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate_to_read(context, &mut args.paths).await?;
     let names = NodeNames::new(&context.config()?);
-    context
-        .with_remote(async |remote| {
-            let mut tally = Tally::default();
-            let paths = operands::expand_all(context, remote, &args.paths, &mut tally).await?;
-            for path in &paths {
-                let done = print_file(context, remote, &names, path).await;
-                context.out.keep_going(&mut tally, done.map_err(|failure| failure.at(path)))?;
-            }
-            tally.end()
-        })
-        .await
+    operands::for_each(context, &args.paths, Effect::Reads, async |remote, path, _| {
+        print_file(context, remote, &names, path).await.map_err(|failure| failure.at(path))
+    })
+    .await
 }
 
 async fn print_file(context: &Context, remote: &Remote, names: &NodeNames, path: &DfsPath) -> Result {

@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
 use crate::junctions::attr_or_report;
-use crate::operands;
+use crate::operands::{self, Effect};
 use crate::output::put_bytes;
 use crate::path::DfsPath;
 use crate::remote::{Purpose, Remote};
@@ -65,7 +65,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     context
         .with_remote(async |remote| {
             let mut tally = Tally::default();
-            let paths = operands::expand_all(context, remote, &args.paths, &mut tally).await?;
+            let paths = operands::expand_all(context, remote, &args.paths, Effect::Reads, &mut tally).await?;
             let heading = paths.len().max(args.paths.len()) > 1 || args.recursive;
             // Consecutive operands that are shown themselves are aligned and sorted together.
             let mut files = Vec::new();

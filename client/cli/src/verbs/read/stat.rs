@@ -2,8 +2,8 @@ use dfs_proto::{Attr, FileKind};
 use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::error::{Failure, Result, Tally};
-use crate::operands;
+use crate::error::{Failure, Result};
+use crate::operands::{self, Effect};
 use crate::output::put_bytes;
 use crate::path::DfsPath;
 use crate::remote::Remote;
@@ -25,36 +25,22 @@ pub struct Args {
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate_to_read(context, &mut args.paths).await?;
-    context
-        .with_remote(async |remote| {
-            let mut tally = Tally::default();
-            let paths = operands::expand_all(context, remote, &args.paths, &mut tally).await?;
-            for path in &paths {
-                let attr = if args.dereference { remote.stat(path).await } else { remote.lstat(path).await };
-                let done = match attr {
-                    Ok(attr) => show(context, remote, path, &attr).await,
-                    Err(failure) => Err(failure),
-                };
-                context.out.keep_going(&mut tally, done)?;
-            }
-            tally.end()
-        })
-        .await
+    operands::for_each(context, &args.paths, Effect::Reads, async |remote, path, _| {
+        show(context, &args, remote, path).await
+    })
+    .await
 }
 
-async fn show(context: &Context, remote: &Remote, path: &DfsPath, attr: &Attr) -> Result {
-    let mut xattrs = Vec::new();
+async fn show(context: &Context, args: &Args, remote: &Remote, path: &DfsPath) -> Result {
+    let attr = if args.dereference { remote.stat(path).await? } else { remote.lstat(path).await? };
+    let mut xattrs: Vec<String> = Vec::new();
     if !attr.xattrs.is_empty() {
         let names = remote.dfs.list_xattrs(&remote.caller, attr.inode).await;
         let names = names.map_err(|error| Failure::from(error).at(path))?;
         xattrs = names.iter().map(|name| name.to_string()).collect();
     }
-    print(context, path, attr, &xattrs)
-}
-
-fn print(context: &Context, path: &DfsPath, attr: &Attr, xattrs: &[String]) -> Result {
     if context.out.json {
-        let mut object = object(path, attr);
+        let mut object = object(path, &attr);
         object["xattrs"] = json!(xattrs);
         return context.out.object(object);
     }

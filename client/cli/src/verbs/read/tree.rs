@@ -3,7 +3,7 @@ use dfs_proto::{Attr, FileKind};
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
 use crate::junctions::attr_or_report;
-use crate::operands;
+use crate::operands::{self, Effect};
 use crate::path::DfsPath;
 use crate::remote::{Purpose, Remote};
 use crate::text::plural;
@@ -40,7 +40,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     context
         .with_remote(async |remote| {
             let (mut tally, mut left) = (Tally::default(), Vec::new());
-            for path in operands::expand_all(context, remote, &args.paths, &mut tally).await? {
+            for path in operands::expand_all(context, remote, &args.paths, Effect::Reads, &mut tally).await? {
                 let found = remote.stat(&path).await.map(|attr| left.push(Node { path, attr, is_last: Vec::new() }));
                 context.out.keep_going(&mut tally, found)?;
             }

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::snapshot::protect::{LockTerms, describe, put_fields};
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result, Tally};
-use crate::operands;
+use crate::operands::{self, Effect};
 use crate::output::put_bytes;
 use crate::path::DfsPath;
 use crate::remote::{Remote, Visit};
@@ -135,13 +135,11 @@ fn bucket_of_history(directory: &Visit) -> Option<DfsPath> {
 impl Run<'_> {
     async fn all(mut self, targets: &Targets) -> Result {
         let (context, remote) = (self.context, self.remote);
-        let paths = match self.change {
-            Some(_) => operands::expand_all_to_change(context, remote, &targets.paths, &mut self.tally).await?,
-            None => operands::expand_all(context, remote, &targets.paths, &mut self.tally).await?,
+        let effect = match self.change {
+            Some(_) => Effect::Changes { follow: true, is_tree: targets.recursive },
+            None => Effect::Reads,
         };
-        if self.change.is_some() {
-            operands::require_changeable(remote, &paths, true, targets.recursive).await?;
-        }
+        let paths = operands::expand_all(context, remote, &targets.paths, effect, &mut self.tally).await?;
         // Before the first change, because a compliance lock cannot be lifted.
         if let Action::Lock { versions, .. } | Action::Hold { versions, .. } = self.action
             && targets.recursive
@@ -180,26 +178,20 @@ impl Run<'_> {
         let purpose = if self.protects() { Purpose::Change } else { Purpose::All };
         let skips_versions = !self.protects() && remote.counting().await? != Purpose::All;
         let (mut walk, mut files) = (remote.walk(path, true, purpose).await?, Vec::new());
-        while let Some(next) = walk.next().await.transpose() {
-            match next {
-                Err(failure) => self.context.out.keep_going(&mut self.tally, Err(failure))?,
-                Ok(visit) if visit.attr.kind == FileKind::Directory => {
-                    if !recursive {
-                        return Err(Failure::of(ErrorKind::IsADirectory, "is a directory")
-                            .at(path)
-                            .hint("add -R for the files in it"));
-                    }
-                    if let Some(bucket) = bucket_of_history(&visit).filter(|_| skips_versions) {
-                        self.warn_of_versions(&bucket);
-                        walk.skip_below(&visit);
-                    } else if !self.protects()
-                        && self.states(std::slice::from_ref(&visit)).await?.is_empty()
-                        && !crate::junctions::lie_below(&remote.dfs, visit.attr.inode).await?
-                    {
-                        walk.skip_below(&visit);
-                    }
-                }
-                Ok(visit) => files.extend(Some(visit).filter(|it| it.depth == 0 || it.attr.kind == FileKind::File)),
+        while let Some(visit) = walk.next_reporting(&self.context.out, &mut self.tally).await? {
+            if visit.attr.kind != FileKind::Directory {
+                files.extend(Some(visit).filter(|it| it.depth == 0 || it.attr.kind == FileKind::File));
+            } else if !recursive {
+                let failure = Failure::of(ErrorKind::IsADirectory, "is a directory").at(path);
+                return Err(failure.hint("add -R for the files in it"));
+            } else if let Some(bucket) = bucket_of_history(&visit).filter(|_| skips_versions) {
+                self.warn_of_versions(&bucket);
+                walk.skip_below(&visit);
+            } else if !self.protects()
+                && self.states(std::slice::from_ref(&visit)).await?.is_empty()
+                && !crate::junctions::lie_below(&remote.dfs, visit.attr.inode).await?
+            {
+                walk.skip_below(&visit);
             }
             if files.len() == FILES_AT_ONCE {
                 self.batch(std::mem::take(&mut files)).await?;
