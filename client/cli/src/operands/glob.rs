@@ -84,15 +84,11 @@ pub async fn matches_to_change(context: &Context, remote: &Remote, path: &DfsPat
     require_unambiguous(path, matches(context, remote, path).await?)
 }
 
-fn is_ambiguous(path: &DfsPath, paths: &[DfsPath]) -> bool {
-    let [only] = paths else { return false };
+fn require_unambiguous(path: &DfsPath, paths: Vec<DfsPath>) -> Result<Vec<DfsPath>> {
+    let [only] = &paths[..] else { return Ok(paths) };
     // A directory such as `a*` that exists literally does not make the rest a pattern.
     let literal = path.names().iter().zip(only.names()).take_while(|(typed, found)| typed == found).count();
-    wildcards_in(&path.names()[literal..]) == Wildcards::Doubtful
-}
-
-fn require_unambiguous(path: &DfsPath, paths: Vec<DfsPath>) -> Result<Vec<DfsPath>> {
-    if is_ambiguous(path, &paths) { Err(ambiguous(path, &paths[0])) } else { Ok(paths) }
+    if wildcards_in(&path.names()[literal..]) == Wildcards::Doubtful { Err(ambiguous(path, only)) } else { Ok(paths) }
 }
 
 fn ambiguous(path: &DfsPath, found: &DfsPath) -> Failure {

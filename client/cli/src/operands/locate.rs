@@ -25,12 +25,7 @@ use crate::users;
 /// refuses ambiguous paths. An absolute path stays as it is if the cluster itself has an entry at the path that leads
 /// into the mount. It is refused if that entry is not the mounted directory.
 pub async fn locate<'a>(context: &Context, paths: impl IntoIterator<Item = &'a mut DfsPath>) -> Result {
-    locate_for(context, paths, Intent::CHANGE).await
-}
-
-/// As `locate`, for a command that succeeds on a missing path.
-pub async fn locate_optional<'a>(context: &Context, paths: impl IntoIterator<Item = &'a mut DfsPath>) -> Result {
-    locate_for(context, paths, Intent { may_be_missing: true, ..Intent::CHANGE }).await
+    locate_for(context, paths, Intent::reading_if(false)).await
 }
 
 /// As `locate`, for a command that changes nothing in the cluster.
@@ -43,7 +38,13 @@ pub async fn locate_for<'a>(
     paths: impl IntoIterator<Item = &'a mut DfsPath>,
     intent: Intent,
 ) -> Result {
-    locate_all(context, paths.into_iter().collect(), intent).await
+    let mut paths = Vec::from_iter(paths);
+    let table = Table::read();
+    let entrances = entrances(&table, &paths);
+    if entrances.iter().any(Option::is_some) {
+        translate(context, &table, &mut paths, entrances, intent).await?;
+    }
+    ambiguity::refuse(context, paths.iter().map(|path| &**path)).await
 }
 
 /// For an option that names a directory of the cluster. Refuses the same ambiguous paths as `locate`, but translates none.
@@ -66,20 +67,14 @@ pub struct Intent {
 }
 
 impl Intent {
-    const CHANGE: Intent = Intent::reading_if(false);
-
     pub const fn reading_if(only_reads: bool) -> Intent {
         Intent { only_reads, may_be_missing: false }
     }
-}
 
-async fn locate_all(context: &Context, mut paths: Vec<&mut DfsPath>, intent: Intent) -> Result {
-    let table = Table::read();
-    let entrances = entrances(&table, &paths);
-    if entrances.iter().any(Option::is_some) {
-        translate(context, &table, &mut paths, entrances, intent).await?;
+    /// For a command that changes its operands, and with `may_be_missing` succeeds on a missing one.
+    pub const fn changing(may_be_missing: bool) -> Intent {
+        Intent { only_reads: false, may_be_missing }
     }
-    ambiguity::refuse(context, paths.iter().map(|path| &**path)).await
 }
 
 fn entrances(table: &Table, paths: &[&mut DfsPath]) -> Vec<Option<Entrance>> {

@@ -21,10 +21,7 @@ pub struct Args {
 }
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
-    match args.parents {
-        true => operands::locate_optional(context, &mut args.paths).await?,
-        false => operands::locate(context, &mut args.paths).await?,
-    }
+    operands::locate_for(context, &mut args.paths, operands::Intent::changing(args.parents)).await?;
     operands::require_writable_entries(&args.paths).await?;
     context
         .with_remote(async |remote| {

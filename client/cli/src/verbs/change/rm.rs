@@ -3,7 +3,7 @@ use std::sync::Arc;
 use dfs_client::RemoveOptions;
 use dfs_client::api::junctions::is_junction;
 use dfs_proto::msg::meta::DirEntry;
-use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
+use dfs_proto::{ErrorKind, FileKind, InodeId};
 use futures::future::BoxFuture;
 use futures::{StreamExt, stream};
 use tokio::sync::{Semaphore, mpsc};
@@ -41,34 +41,30 @@ const REQUESTS: usize = 224;
 const DIRECTORIES: usize = 24;
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
-    match args.force {
-        true => operands::locate_optional(context, &mut args.paths).await?,
-        false => operands::locate(context, &mut args.paths).await?,
-    }
+    operands::locate_for(context, &mut args.paths, operands::Intent::changing(args.force)).await?;
     operands::require_writable_entries(&args.paths).await?;
     args.paths.iter().try_for_each(|path| path.require_entry("remove"))?;
     if args.paths.iter().any(DfsPath::is_root) {
         return Err(Failure::usage("refusing to remove `/`").hint("name its entries instead; `dfs ls /` lists them"));
     }
-    context.with_remote(async |remote| remove_all(context, &args, remote, &args.paths).await).await
+    context.with_remote(async |remote| remove_all(context, &args, remote).await).await
 }
 
-async fn remove_all(context: &Context, args: &Args, remote: &Remote, paths: &[DfsPath]) -> Result {
+async fn remove_all(context: &Context, args: &Args, remote: &Remote) -> Result {
     let (failures, mut failed) = mpsc::channel(REQUESTS);
     let (requests, directories) = (Arc::new(Semaphore::new(REQUESTS)), Arc::new(Semaphore::new(DIRECTORIES)));
     let removal = Arc::new(Removal { remote: remote.clone(), requests, directories, failures });
     let remove = async move {
         let mut expanded = Vec::new();
-        for path in paths {
+        for path in &args.paths {
             let found = match args.force {
                 true => operands::matches_to_change(context, remote, path).await,
                 false => operands::expand_to_change(context, remote, path).await,
             };
             removal.report(found.map(|paths| expanded.extend(paths))).await;
         }
-        let paths: &[DfsPath] = &expanded;
         // Operands in one directory cannot contain each other.
-        for siblings in paths.chunk_by(|a, b| a.split().map(|(dir, _)| dir) == b.split().map(|(dir, _)| dir)) {
+        for siblings in expanded.chunk_by(|a, b| a.split().map(|(dir, _)| dir) == b.split().map(|(dir, _)| dir)) {
             let remove = async |path: &DfsPath| {
                 let removed = remove_operand(context, args, &removal, path).await;
                 removal.report(removed).await;
@@ -118,7 +114,7 @@ async fn remove_operand(context: &Context, args: &Args, removal: &Arc<Removal>, 
     }
     // A directory stays if one of its entries does, and that failure has been reported.
     if attr.kind != FileKind::Directory || Arc::clone(removal).empty(path.clone(), attr.inode).await {
-        remove_one(remote, path, parent, &name, attr.kind).await?;
+        remote.remove(parent, &name, attr.kind).await.map_err(|failure| failure.at(path))?;
         context.out.detail(format!("removed {path}"));
     }
     Ok(())
@@ -195,8 +191,4 @@ impl Removal {
             tasks.join_all().await.into_iter().all(|gone| gone) && all_gone
         })
     }
-}
-
-pub async fn remove_one(remote: &Remote, path: &DfsPath, parent: InodeId, name: &Name, kind: FileKind) -> Result {
-    remote.remove(parent, name, kind).await.map_err(|failure| failure.at(path))
 }

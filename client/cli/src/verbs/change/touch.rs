@@ -21,10 +21,7 @@ pub struct Args {
 }
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
-    match args.no_create {
-        true => operands::locate_optional(context, &mut args.paths).await?,
-        false => operands::locate(context, &mut args.paths).await?,
-    }
+    operands::locate_for(context, &mut args.paths, operands::Intent::changing(args.no_create)).await?;
     operands::require_writable(&args.paths).await?;
     context
         .with_remote(async |remote| {

@@ -318,7 +318,7 @@ async fn empty_group(
         while let Some(page) = listing.next().await? {
             let remove = |entry: DirEntry| {
                 let at = path.join(&entry.name);
-                async move { rm::remove_one(remote, &at, bin, &entry.name, entry.kind).await }
+                async move { remote.remove(bin, &entry.name, entry.kind).await.map_err(|failure| failure.at(at)) }
             };
             let mut removals = stream::iter(page).map(remove).buffer_unordered(rm::PARALLEL);
             while let Some(done) = removals.next().await {

@@ -75,24 +75,20 @@ async fn undo_by_author(context: &Context, args: &Args) -> Result {
 
 async fn resolve(context: &Context, remote: &Remote, args: &Args) -> Result<(DfsPath, Snapshot)> {
     let path = remote.real(&args.path, false).await?;
-    let snapshot = select(context, remote, args, &path).await?;
-    Ok((path, snapshot))
-}
-
-async fn select(context: &Context, remote: &Remote, args: &Args, path: &DfsPath) -> Result<Snapshot> {
     let age = args.to.as_ref().map(|age| context.out.checked(age)).unwrap_or_default();
     let found = match &args.snapshot {
-        Some(name) => find::named(remote, name, path).await,
-        None => of_age(context, remote, path, age).await,
+        Some(name) => find::named(remote, name, &path).await,
+        None => of_age(context, remote, &path, age).await,
     };
-    match found {
+    let snapshot = match found {
         Err(missing) if missing.exit == Exit::NotFound && !args.by.is_empty() => {
             Box::pin(snapshot_at_former_path(&remote.dfs, &path.to_bytes(), args.snapshot.as_ref(), age))
                 .await?
-                .ok_or(missing)
+                .ok_or(missing)?
         }
-        found => found,
-    }
+        found => found?,
+    };
+    Ok((path, snapshot))
 }
 
 async fn of_age(context: &Context, remote: &Remote, path: &DfsPath, age: Duration) -> Result<Snapshot> {
