@@ -49,90 +49,53 @@ impl Exit {
         }
     }
 
-    /// The exit code for an error of the cluster. There is no wildcard arm, so each new kind needs a decision here.
+    /// The exit code for an error of the cluster.
     pub fn of(kind: ErrorKind) -> Exit {
-        match kind {
-            ErrorKind::NotFound => Exit::NotFound,
-            ErrorKind::AccessDenied | ErrorKind::NotPermitted | ErrorKind::Forbidden | ErrorKind::ReadOnly => {
-                Exit::Permission
-            }
-            // A retry opens a new session or fetches what is out of date.
-            ErrorKind::NotLeader
-            | ErrorKind::Unavailable
-            | ErrorKind::TooFewNodes
-            | ErrorKind::Timeout
-            | ErrorKind::SessionExpired
-            | ErrorKind::StaleEpoch
-            | ErrorKind::CapabilityExpired
-            | ErrorKind::BadReplica
-            | ErrorKind::Delegated
-            | ErrorKind::WouldBlock => Exit::Temporary,
-            ErrorKind::Corrupt => Exit::Corrupt,
-            ErrorKind::Exists
-            | ErrorKind::NotADirectory
-            | ErrorKind::IsADirectory
-            | ErrorKind::NotEmpty
-            | ErrorKind::InvalidArgument
-            | ErrorKind::NameTooLong
-            | ErrorKind::TooManyLinks
-            | ErrorKind::TooManySymlinks
-            | ErrorKind::FileTooLarge
-            | ErrorKind::Stale
-            | ErrorKind::NotSupported
-            | ErrorKind::NoSpace
-            | ErrorKind::QuotaExceeded
-            | ErrorKind::CrossQuota
-            | ErrorKind::Malformed
-            | ErrorKind::Internal
-            | ErrorKind::NoAttribute
-            | ErrorKind::TooBig
-            | ErrorKind::Deadlock
-            | ErrorKind::NoLocks
-            | ErrorKind::TooManyOpen => Exit::Failed,
-        }
+        classify(kind).0
     }
 }
 
-/// The name of a kind in JSON.
-fn kind_name(kind: ErrorKind) -> &'static str {
+/// The exit code of a kind, and its name in JSON. There is no wildcard arm, so each new kind needs a decision here.
+fn classify(kind: ErrorKind) -> (Exit, &'static str) {
     match kind {
-        ErrorKind::NotFound => "not_found",
-        ErrorKind::Exists => "exists",
-        ErrorKind::NotADirectory => "not_a_directory",
-        ErrorKind::IsADirectory => "is_a_directory",
-        ErrorKind::NotEmpty => "not_empty",
-        ErrorKind::AccessDenied => "access_denied",
-        ErrorKind::NotPermitted => "not_permitted",
-        ErrorKind::InvalidArgument => "invalid_argument",
-        ErrorKind::NameTooLong => "name_too_long",
-        ErrorKind::TooManyLinks => "too_many_links",
-        ErrorKind::TooManySymlinks => "too_many_symlinks",
-        ErrorKind::FileTooLarge => "file_too_large",
-        ErrorKind::Stale => "stale",
-        ErrorKind::NotSupported => "not_supported",
-        ErrorKind::NoSpace => "no_space",
-        ErrorKind::QuotaExceeded => "quota_exceeded",
-        ErrorKind::CrossQuota => "cross_quota",
-        ErrorKind::NotLeader => "not_leader",
-        ErrorKind::Unavailable => "unavailable",
-        ErrorKind::TooFewNodes => "too_few_datanodes",
-        ErrorKind::Timeout => "timeout",
-        ErrorKind::SessionExpired => "session_expired",
-        ErrorKind::StaleEpoch => "stale_epoch",
-        ErrorKind::CapabilityExpired => "capability_expired",
-        ErrorKind::Forbidden => "forbidden",
-        ErrorKind::BadReplica => "bad_replica",
-        ErrorKind::Corrupt => "corrupt",
-        ErrorKind::Malformed => "malformed",
-        ErrorKind::Internal => "internal",
-        ErrorKind::Delegated => "private",
-        ErrorKind::WouldBlock => "would_block",
-        ErrorKind::Deadlock => "deadlock",
-        ErrorKind::NoLocks => "no_locks",
-        ErrorKind::TooManyOpen => "too_many_open",
-        ErrorKind::NoAttribute => "no_attribute",
-        ErrorKind::TooBig => "too_big",
-        ErrorKind::ReadOnly => "read_only",
+        ErrorKind::NotFound => (Exit::NotFound, "not_found"),
+        ErrorKind::AccessDenied => (Exit::Permission, "access_denied"),
+        ErrorKind::NotPermitted => (Exit::Permission, "not_permitted"),
+        ErrorKind::Forbidden => (Exit::Permission, "forbidden"),
+        ErrorKind::ReadOnly => (Exit::Permission, "read_only"),
+        // A retry opens a new session or fetches what is out of date.
+        ErrorKind::NotLeader => (Exit::Temporary, "not_leader"),
+        ErrorKind::Unavailable => (Exit::Temporary, "unavailable"),
+        ErrorKind::TooFewNodes => (Exit::Temporary, "too_few_datanodes"),
+        ErrorKind::Timeout => (Exit::Temporary, "timeout"),
+        ErrorKind::SessionExpired => (Exit::Temporary, "session_expired"),
+        ErrorKind::StaleEpoch => (Exit::Temporary, "stale_epoch"),
+        ErrorKind::CapabilityExpired => (Exit::Temporary, "capability_expired"),
+        ErrorKind::BadReplica => (Exit::Temporary, "bad_replica"),
+        ErrorKind::Delegated => (Exit::Temporary, "private"),
+        ErrorKind::WouldBlock => (Exit::Temporary, "would_block"),
+        ErrorKind::Corrupt => (Exit::Corrupt, "corrupt"),
+        ErrorKind::Exists => (Exit::Failed, "exists"),
+        ErrorKind::NotADirectory => (Exit::Failed, "not_a_directory"),
+        ErrorKind::IsADirectory => (Exit::Failed, "is_a_directory"),
+        ErrorKind::NotEmpty => (Exit::Failed, "not_empty"),
+        ErrorKind::InvalidArgument => (Exit::Failed, "invalid_argument"),
+        ErrorKind::NameTooLong => (Exit::Failed, "name_too_long"),
+        ErrorKind::TooManyLinks => (Exit::Failed, "too_many_links"),
+        ErrorKind::TooManySymlinks => (Exit::Failed, "too_many_symlinks"),
+        ErrorKind::FileTooLarge => (Exit::Failed, "file_too_large"),
+        ErrorKind::Stale => (Exit::Failed, "stale"),
+        ErrorKind::NotSupported => (Exit::Failed, "not_supported"),
+        ErrorKind::NoSpace => (Exit::Failed, "no_space"),
+        ErrorKind::QuotaExceeded => (Exit::Failed, "quota_exceeded"),
+        ErrorKind::CrossQuota => (Exit::Failed, "cross_quota"),
+        ErrorKind::Malformed => (Exit::Failed, "malformed"),
+        ErrorKind::Internal => (Exit::Failed, "internal"),
+        ErrorKind::NoAttribute => (Exit::Failed, "no_attribute"),
+        ErrorKind::TooBig => (Exit::Failed, "too_big"),
+        ErrorKind::Deadlock => (Exit::Failed, "deadlock"),
+        ErrorKind::NoLocks => (Exit::Failed, "no_locks"),
+        ErrorKind::TooManyOpen => (Exit::Failed, "too_many_open"),
     }
 }
 
@@ -187,12 +150,9 @@ impl Failure {
 
     /// An error with one of the cluster's kinds.
     pub fn of(kind: ErrorKind, message: impl Into<String>) -> Failure {
-        let message = message.into();
-        Failure {
-            hint: hint_for(kind, &message),
-            wire: Some(kind),
-            ..Failure::new(Exit::of(kind), kind_name(kind), message)
-        }
+        let (exit, name) = classify(kind);
+        let failure = Failure::new(exit, name, message);
+        Failure { hint: hint_for(kind, &failure.message), wire: Some(kind), ..failure }
     }
 
     /// A local file or socket failed; `what` names it.
@@ -284,10 +244,7 @@ impl Failure {
 
     /// `error:`, `cause:` and `hint:` lines, or one JSON object in one line; empty if silent.
     pub fn render(&self, json: bool) -> String {
-        if self.silent {
-            return String::new();
-        }
-        if json {
+        if json && !self.silent {
             let object = json!({
                 "schema": 1,
                 "kind": self.kind,
@@ -351,10 +308,7 @@ fn reason(error: &io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or(&text);
     let mut chars = text.chars();
-    match chars.next() {
-        Some(first) => first.to_lowercase().chain(chars).collect(),
-        None => text.to_owned(),
-    }
+    chars.next().into_iter().flat_map(char::to_lowercase).chain(chars).collect()
 }
 
 impl fmt::Display for Failure {
@@ -374,18 +328,11 @@ pub struct Tally {
 
 impl Tally {
     pub fn add(&mut self, exit: Exit) {
-        self.exit = match self.exit {
-            None => Some(exit),
-            Some(seen) if seen == exit => Some(seen),
-            Some(_) => Some(Exit::Failed),
-        };
+        self.exit = Some(if self.exit.is_none_or(|seen| seen == exit) { exit } else { Exit::Failed });
     }
 
     pub fn end(self) -> Result {
-        match self.exit {
-            None => Ok(()),
-            Some(exit) => Err(Failure::silent(exit)),
-        }
+        self.exit.map_or(Ok(()), |exit| Err(Failure::silent(exit)))
     }
 }
 

@@ -8,7 +8,7 @@ use anstyle::AnsiColor;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use crate::error::{Failure, Result, Tally};
+use crate::error::{Exit, Failure, Result, Tally};
 use crate::global::Global;
 use crate::node_names::NodeNames;
 use crate::table::Table;
@@ -184,20 +184,14 @@ impl Output {
 
     /// Reports a failed operand and continues. A closed pipe or Ctrl-C still ends the command.
     pub fn keep_going(&self, tally: &mut Tally, done: Result) -> Result {
-        match done {
-            Ok(()) => Ok(()),
-            Err(failure)
-                if failure.exit == crate::error::Exit::Done || failure.exit == crate::error::Exit::Interrupted =>
-            {
-                Err(failure)
-            }
-            Err(failure) => {
-                self.flush()?;
-                self.failure(&failure);
-                tally.add(failure.exit);
-                Ok(())
-            }
+        let Err(failure) = done else { return Ok(()) };
+        if matches!(failure.exit, Exit::Done | Exit::Interrupted) {
+            return Err(failure);
         }
+        self.flush()?;
+        self.failure(&failure);
+        tally.add(failure.exit);
+        Ok(())
     }
 
     /// A name for output: unchanged for programs, and with control characters escaped for a terminal.
