@@ -7,6 +7,8 @@ use dfs_proto::Timestamp;
 use dfs_rpc::quantity;
 pub use dfs_rpc::quantity::{parse_duration, parse_size};
 
+use crate::text::plural;
+
 const STEPS: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
 
 /// A duration from the command line.
@@ -82,21 +84,12 @@ pub fn duration(time: Duration) -> String {
 pub fn span(secs: u64) -> String {
     let units = [(86_400, "day"), (3600, "hour"), (60, "minute")];
     let (each, unit) = units.into_iter().find(|(each, _)| secs.is_multiple_of(*each)).unwrap_or((1, "second"));
-    let plural = if secs == each { "" } else { "s" };
-    format!("{} {unit}{plural}", count(secs / each))
+    plural(secs / each, unit)
 }
 
 /// `1,204,000`.
 pub fn count(number: u64) -> String {
-    let digits = number.to_string();
-    let mut text = String::new();
-    for (i, digit) in digits.chars().enumerate() {
-        if i > 0 && (digits.len() - i).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
+    indicatif::HumanCount(number).to_string()
 }
 
 /// Local time to the minute, as `ls -l` shows it.

@@ -1,6 +1,7 @@
 //! What the threads of one copy share, and how they are started.
 
 use std::ffi::OsString;
+use std::mem::DropGuard;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -213,7 +214,7 @@ impl Engine {
         fill: impl FnOnce() -> Result,
     ) -> Result {
         thread::scope(|scope| {
-            let _close = OnDrop(|| queue.close());
+            let _close = DropGuard::new(queue, Queue::close);
             for _ in 0..workers {
                 self.spawn(scope, || work::work(self, queue, postponed))?;
             }
@@ -337,13 +338,5 @@ impl Engine {
     fn send(&self, event: Event) {
         // Fails only when the command is ending.
         let _ = self.events.blocking_send(event);
-    }
-}
-
-struct OnDrop<F: Fn()>(F);
-
-impl<F: Fn()> Drop for OnDrop<F> {
-    fn drop(&mut self) {
-        self.0();
     }
 }

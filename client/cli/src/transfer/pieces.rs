@@ -13,6 +13,9 @@ pub const READ_BYTES: u64 = 1 << 20;
 /// Concurrent reads of one file: enough to cover the latency of a datanode's disk and network.
 const READS_IN_FLIGHT: usize = 4;
 
+/// No piece is empty. The stream ends with the range or with the file.
+pub type Pieces = BoxStream<'static, Result<Bytes>>;
+
 /// The bytes `[start, end)` of a file in order, several reads at once, `step` bytes each.
 pub fn read_ahead(file: &File, start: u64, end: u64, step: u64) -> Pieces {
     let file = file.clone();
@@ -21,7 +24,7 @@ pub fn read_ahead(file: &File, start: u64, end: u64, step: u64) -> Pieces {
         let file = file.clone();
         async move { stream::iter(read_piece(&file, at, (at + step).min(end)).await) }
     });
-    Pieces { reads: reads.buffered(READS_IN_FLIGHT).flatten().boxed() }
+    reads.buffered(READS_IN_FLIGHT).flatten().boxed()
 }
 
 /// The bytes `[start, end)`, followed by the error if some of them cannot be read.
@@ -41,19 +44,4 @@ async fn read_piece(file: &File, start: u64, end: u64) -> Vec<Result<Bytes>> {
         }
     }
     parts
-}
-
-/// See `read_ahead`.
-pub struct Pieces {
-    reads: BoxStream<'static, Result<Bytes>>,
-}
-
-impl Pieces {
-    /// `None` at the end of the range or of the file.
-    pub async fn next(&mut self) -> Option<Result<Bytes>> {
-        match self.reads.next().await {
-            Some(Ok(bytes)) if bytes.is_empty() => None,
-            piece => piece,
-        }
-    }
 }

@@ -1,6 +1,7 @@
 //! The two places where work waits: files for the workers, and directories for the walkers.
 
 use std::collections::VecDeque;
+use std::mem::DropGuard;
 
 use parking_lot::{Condvar, Mutex};
 
@@ -117,23 +118,19 @@ impl<T> Stack<T> {
 
     /// Visits items until none is left and no other thread can add one.
     pub fn drain(&self, visit: impl Fn(T)) {
-        struct Visiting<'a, T>(&'a Stack<T>);
-        impl<T> Drop for Visiting<'_, T> {
-            fn drop(&mut self) {
-                let mut state = self.0.state.lock();
-                state.1 -= 1;
-                if state.1 == 0 {
-                    self.0.changed.notify_all();
-                }
-            }
-        }
         loop {
             let mut state = self.state.lock();
             self.changed.wait_while(&mut state, |(items, visiting)| items.is_empty() && *visiting > 0);
             let Some(item) = state.0.pop() else { return };
             state.1 += 1;
             drop(state);
-            let _visiting = Visiting(self);
+            let _visiting = DropGuard::new(self, |stack| {
+                let mut state = stack.state.lock();
+                state.1 -= 1;
+                if state.1 == 0 {
+                    stack.changed.notify_all();
+                }
+            });
             visit(item);
         }
     }

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use dfs_client::File;
 use dfs_proto::{Attr, ErrorKind, SessionId};
+use futures::StreamExt;
 use futures::future::BoxFuture;
 
 use super::{ClusterTree, Reservation, failure, meta_of};

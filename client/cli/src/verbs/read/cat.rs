@@ -1,5 +1,6 @@
 use dfs_client::File;
 use dfs_proto::FileKind;
+use futures::StreamExt;
 
 use crate::context::Context;
 use crate::error::{Failure, Result};
@@ -49,8 +50,7 @@ pub async fn open(remote: &Remote, path: &DfsPath) -> Result<(File, u64)> {
 pub async fn print_range(context: &Context, file: &File, start: u64, end: u64) -> Result {
     let mut pieces = read_ahead(file, start, end, READ_BYTES);
     while let Some(piece) = pieces.next().await {
-        let piece = piece?;
-        context.out.bytes(&piece)?;
+        context.out.bytes(&piece?)?;
     }
     context.out.flush()
 }

@@ -1,3 +1,5 @@
+use futures::StreamExt;
+
 use crate::context::Context;
 use crate::error::Result;
 use crate::operands::{self, Effect};

@@ -1,3 +1,5 @@
+use std::mem::DropGuard;
+
 use dfs_client::history::Snapshot;
 use dfs_trees::diff::Difference;
 use dfs_trees::restore::risks::{self, RestoreRisk};
@@ -47,23 +49,15 @@ pub async fn run(context: &Context, remote: &Remote, snapshot: &Snapshot, path: 
     context.out.object(summary(snapshot, &target, changes, &restored, backup, risks))
 }
 
-/// Prints a failure when Ctrl-C drops the command's future.
-struct Unfinished<'a>(&'a Context, Option<Failure>);
-
-impl Drop for Unfinished<'_> {
-    fn drop(&mut self) {
-        if let Some(failure) = &self.1 {
-            let _ = self.0.out.flush();
-            self.0.out.failure(failure);
-        }
-    }
-}
-
 /// Runs a restore. If it fails or is interrupted, the command's last line has `advice`.
 pub async fn carry_out(context: &Context, restore: Restore, path: &DfsPath, advice: &str) -> Result<Restored> {
-    let mut unfinished = Unfinished(context, Some(Failure::failed("interrupted").at(path).hint(advice)));
+    // The guard prints the failure if Ctrl-C drops the command's future.
+    let unfinished = DropGuard::new(Failure::failed("interrupted").at(path).hint(advice), |failure| {
+        let _ = context.out.flush();
+        context.out.failure(&failure);
+    });
     let restored = Box::pin(restore.run()).await;
-    unfinished.1.take();
+    DropGuard::dismiss(unfinished);
     restored.map_err(|error| Failure::from(error).at(path).hint(advice))
 }
 
