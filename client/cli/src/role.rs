@@ -10,7 +10,8 @@ use dfs_proto::PeerIdentity;
 use dfs_rpc::other_addresses::OtherAddresses;
 use dfs_rpc::{DataDirError, Tls, TlsFiles};
 use futures::future::select_all;
-use tokio::signal::unix::{SignalKind, signal};
+use rustix::process::Signal;
+use tokio::signal::unix::{self, SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use crate::error::{Exit, Failure, Result};
@@ -65,18 +66,30 @@ fn stop_by_signals(on_hangup: bool) -> Result<CancellationToken> {
 
 /// Makes the first Ctrl-C, SIGTERM or terminal hang-up cancel a command, so that it can remove its unfinished work.
 pub fn interrupt_by_signals(interrupt: &CancellationToken) -> Result {
-    let mut kinds = vec![SignalKind::interrupt(), SignalKind::terminate()];
-    if !started_under_nohup() {
-        kinds.push(SignalKind::hangup());
-    }
-    let signals: std::io::Result<Vec<_>> = kinds.into_iter().map(signal).collect();
-    let mut signals = signals.map_err(|error| Failure::io("cannot listen for signals", &error))?;
+    let mut signals = Signals::listen(&[Signal::INT, Signal::TERM, Signal::HUP])?;
     let interrupt = interrupt.clone();
     tokio::spawn(async move {
-        select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv()))).await;
+        signals.next().await;
         interrupt.cancel();
     });
     Ok(())
+}
+
+pub struct Signals(Vec<(Signal, unix::Signal)>);
+
+impl Signals {
+    /// Under `nohup`, SIGHUP stays ignored, also for the programs that this process starts.
+    pub fn listen(signals: &[Signal]) -> Result<Signals> {
+        let wanted = signals.iter().filter(|signal| **signal != Signal::HUP || !started_under_nohup());
+        let listeners = wanted.map(|kind| Ok((*kind, signal(SignalKind::from_raw(kind.as_raw()))?)));
+        let listeners: io::Result<_> = listeners.collect();
+        listeners.map(Signals).map_err(|error| Failure::io("cannot listen for signals", &error))
+    }
+
+    pub async fn next(&mut self) -> Signal {
+        let (_, index, _) = select_all(self.0.iter_mut().map(|(_, listener)| Box::pin(listener.recv()))).await;
+        self.0[index].0
+    }
 }
 
 /// A process that was started with SIGHUP ignored is meant to outlive its terminal.

@@ -12,12 +12,13 @@ use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace,
 use dfs_proto::{ErrorKind, FileKind, InodeId, SessionId};
 use tokio::time::Instant;
 
-use self::child::{Child, Signals};
+use self::child::{Child, FORWARDED};
 use self::front::Front;
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
 use crate::path::DfsPath;
 use crate::remote::Remote;
+use crate::role::Signals;
 use crate::{operands, users};
 
 const EXAMPLES: &str = "\
@@ -92,7 +93,7 @@ async fn lock_and_run(context: &Context, remote: &Remote, args: &Args, mut front
         held = context.interrupt.run_until_cancelled(acquire(remote, args)) => held,
     };
     let held = held.ok_or_else(Failure::interrupted)?.map_err(|failure| failure.at(&args.path))?;
-    let signals = Signals::listen()?;
+    let signals = Signals::listen(&FORWARDED)?;
     if context.interrupt.is_cancelled() {
         return Err(Failure::interrupted());
     }

@@ -5,40 +5,20 @@ use std::io;
 use std::os::unix::process::CommandExt;
 use std::time::Duration;
 
-use futures::future::select_all;
 use rustix::process::{self, Pid, Signal, WaitOptions};
 use tokio::signal::unix::{self, SignalKind};
 
 use super::front::{Forwarded, Front, SOCKET_VARIABLE};
 use crate::error::{Exit, Failure, Result};
 use crate::process_handle::Handle;
-use crate::role;
+use crate::role::Signals;
 
-const FORWARDED: [Signal; 6] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2];
+pub const FORWARDED: [Signal; 6] = [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2];
 
 /// The pause between two rounds of SIGKILL, and their number. A process that survives them is stuck in the kernel, and runs
 /// no more code of its own.
 const KILL_PAUSE: Duration = Duration::from_millis(20);
 const KILL_ROUNDS: usize = 100;
-
-pub struct Signals(Vec<(Signal, unix::Signal)>);
-
-impl Signals {
-    pub fn listen() -> Result<Signals> {
-        // Under nohup, the command inherits the ignored SIGHUP.
-        let wanted = FORWARDED.into_iter().filter(|signal| *signal != Signal::HUP || !role::started_under_nohup());
-        let listeners = wanted.map(|signal| Ok((signal, unix::signal(SignalKind::from_raw(signal.as_raw()))?)));
-        listeners
-            .collect::<io::Result<_>>()
-            .map(Signals)
-            .map_err(|error| Failure::io("cannot listen for signals", &error))
-    }
-
-    pub async fn next(&mut self) -> Signal {
-        let (_, index, _) = select_all(self.0.iter_mut().map(|(_, listener)| Box::pin(listener.recv()))).await;
-        self.0[index].0
-    }
-}
 
 pub struct Child {
     /// The command, or its exit code once it has been waited for. Its ID may then belong to another process.

@@ -13,16 +13,17 @@ use rustix::process::Signal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
-use super::child::{self, Signals};
+use super::child::{self, FORWARDED};
 use super::witness::Witness;
 use crate::error::{Failure, Result};
+use crate::role::Signals;
 
 /// Tells the holder the number of its end of the socket.
 pub const SOCKET_VARIABLE: &str = "DFS_LOCK_SOCKET";
 
 /// Starts the holder, passes signals on to it, and returns the exit code.
 pub async fn run() -> Result<u8> {
-    let (mut signals, mut witness) = (Signals::listen()?, Witness::start());
+    let (mut signals, mut witness) = (Signals::listen(&FORWARDED)?, Witness::start());
     child::adopt_orphans()?;
     let (mut holder, mut socket) = spawn_holder().map_err(|error| Failure::io("cannot start a process", &error))?;
     loop {
