@@ -22,18 +22,6 @@ use crate::users;
 /// The label that the local security policy gives every file.
 const LABEL: &[u8] = b"security.selinux";
 
-#[derive(Clone, Copy)]
-pub enum Age<'a> {
-    New {
-        /// The file that the copy replaces. It supplies the attributes that the source does not.
-        replaced: Option<&'a (Node, Access)>,
-        /// The mode, if neither supplies one and the target does not have it yet.
-        mode: Option<u16>,
-    },
-    /// The target has the right content already, and only differences are applied.
-    Existing,
-}
-
 /// Extended attributes to set, or with `None` to remove.
 type Xattrs = Vec<(Vec<u8>, Option<Vec<u8>>)>;
 
@@ -111,13 +99,16 @@ pub fn differ(engine: &Engine, source: &Node, target: &Node) -> Result<bool> {
             && (acls_differ()? || !xattr_changes(engine, source, target, None, false)?.is_empty()))
 }
 
-/// `target` must have its present owner, group and mode.
-pub fn copy(engine: &Engine, source: &Node, target: &Node, age: Age<'_>) -> Result {
+/// `target` must have its present owner, group and mode. `replaced` is the file that a new copy replaces, and supplies the
+/// attributes that the source does not. `mode` is for a target that gets none from either, and does not have it yet.
+pub fn copy(
+    engine: &Engine,
+    source: &Node,
+    target: &Node,
+    replaced: Option<&(Node, Access)>,
+    mode: Option<u16>,
+) -> Result {
     let keep = engine.options.keep;
-    let (replaced, mode) = match age {
-        Age::New { replaced, mode } => (replaced, mode),
-        Age::Existing => (None, None),
-    };
     let times = decide::keeps_times(keep, &source.meta).then_some((source.meta.atime, source.meta.mtime));
     let preserved = (keep >= Keep::Permissions).then(|| preserved(engine, source, target)).transpose()?;
     let Some(model) = preserved.as_ref().map(Model::Preserve).or(replaced.map(|(_, old)| Model::Replace(old))) else {

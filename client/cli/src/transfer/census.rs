@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 
 use super::dir::DEPTH_MAX;
 use super::engine::{Engine, WALKERS};
+use super::pending::Deletions;
 use super::plan::Source;
 use super::queue::Stack;
 use super::scope::{self, Scope};
@@ -57,12 +58,6 @@ pub fn is_copied(engine: &Engine, dir: &Node, relative: &Path, (name, meta): &(O
     (meta.is_dir() || temporary::parse(name).is_none())
         && reserved::in_source(engine, &dir.meta, name, meta).is_none()
         && !engine.options.filter.excludes_in(relative, name, meta.is_dir())
-}
-
-/// The deletions that the second listing has to judge, by the paths of their source directories.
-pub trait Planned: Sync {
-    fn concerns(&self, dir: &Path) -> bool;
-    fn deletes(&self, dir: &Path, name: &OsStr) -> bool;
 }
 
 /// What the second listing has found.
@@ -139,7 +134,7 @@ impl Census {
     }
 
     /// Lists the sources again. It reports a failure if an operand has been moved, removed or replaced.
-    pub fn confirm(&self, engine: &Engine, sources: &[Source], planned: &dyn Planned) -> Result<Findings> {
+    pub fn confirm(&self, engine: &Engine, sources: &[Source], planned: &Deletions<'_, '_>) -> Result<Findings> {
         let recount = Recount { census: self, engine, dirs: Stack::new(), planned, findings: Mutex::default() };
         for Source { node, name, .. } in sources.iter().filter(|source| source.node.meta.is_dir()) {
             if name.as_ref().is_none_or(|name| !engine.options.filter.excludes_in(Path::new(""), name, true))
@@ -159,7 +154,7 @@ struct Recount<'a> {
     engine: &'a Engine,
     /// With the paths that patterns are matched against.
     dirs: Stack<(Node, PathBuf)>,
-    planned: &'a dyn Planned,
+    planned: &'a Deletions<'a, 'a>,
     findings: Mutex<Findings>,
 }
 

@@ -9,7 +9,7 @@ use dfs_client::files::replace::RACES_MAX;
 use dfs_proto::{ErrorKind, FileKind};
 use futures::future::join_all;
 
-use super::attrs::{self, Age};
+use super::attrs;
 use super::decide::Keep;
 use super::engine::Engine;
 use super::progress::{Action, add};
@@ -353,7 +353,7 @@ fn publish(engine: &Engine, draft: &Draft) -> Result<FileId> {
             there => there?,
         };
         let replaced = there.as_ref().filter(|(there, _)| there.meta.kind == FileKind::File);
-        attrs::copy(engine, &draft.source, &node, Age::New { replaced, mode })?;
+        attrs::copy(engine, &draft.source, &node, replaced, mode)?;
         mode = mode.filter(|_| replaced.is_none());
         let expected = there.as_ref().map(|(_, old)| old).filter(|_| keep < Keep::Permissions);
         if replaces {

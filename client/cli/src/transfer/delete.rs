@@ -37,8 +37,8 @@ pub fn obstacle(engine: &Engine, dir: &Dir<'_>, name: &OsStr, meta: Meta) -> Res
 /// Goes through trees of the target, and either removes their entries or only counts them.
 pub struct Sweep<'a> {
     engine: &'a Engine,
-    removes: bool,
-    count: u64,
+    pub removes: bool,
+    pub count: u64,
 }
 
 impl<'a> Sweep<'a> {
@@ -48,14 +48,6 @@ impl<'a> Sweep<'a> {
 
     pub fn removing(engine: &'a Engine) -> Sweep<'a> {
         Sweep { engine, removes: true, count: 0 }
-    }
-
-    pub fn removes(&self) -> bool {
-        self.removes
-    }
-
-    pub fn count(&self) -> u64 {
-        self.count
     }
 
     /// Returns whether `dir`, an entry of `parent`, is empty now.

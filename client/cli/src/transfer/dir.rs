@@ -13,7 +13,7 @@ use dfs_client::files::keep;
 use dfs_proto::ErrorKind;
 use dfs_proto::msg::meta::NewNode;
 
-use super::attrs::{self, Age};
+use super::attrs;
 use super::changes;
 use super::decide::Keep;
 use super::engine::Engine;
@@ -231,7 +231,7 @@ impl Drop for Dir<'_> {
         };
         if self.engine.bridge.check().is_ok() && self.ok(self.would_expose(source, target)) == Some(false) {
             attrs::count_omissions(self.engine, source);
-            self.ok(attrs::copy(self.engine, source, target, Age::New { replaced: None, mode }));
+            self.ok(attrs::copy(self.engine, source, target, None, mode));
         }
     }
 }

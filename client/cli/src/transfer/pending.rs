@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::census::{self, Census, Findings, Planned};
+use super::census::{self, Census, Findings};
 use super::delete::{Sweep, not_empty};
 use super::dir::Dir;
 use super::engine::Engine;
@@ -144,17 +144,18 @@ impl<'a> Pending<'a> {
     }
 }
 
-struct Deletions<'p, 'a> {
+/// The deletions that the second listing has to judge, by the paths of their source directories.
+pub struct Deletions<'p, 'a> {
     extraneous: &'p HashMap<PathBuf, Extraneous<'a>>,
     with_blocked: HashSet<&'p Path>,
 }
 
-impl Planned for Deletions<'_, '_> {
-    fn concerns(&self, dir: &Path) -> bool {
+impl Deletions<'_, '_> {
+    pub fn concerns(&self, dir: &Path) -> bool {
         self.extraneous.contains_key(dir) || self.with_blocked.contains(dir)
     }
 
-    fn deletes(&self, dir: &Path, name: &OsStr) -> bool {
+    pub fn deletes(&self, dir: &Path, name: &OsStr) -> bool {
         self.extraneous.get(dir).is_some_and(|one| one.names.contains_key(name))
     }
 }
@@ -213,7 +214,7 @@ fn survey(
         sweep.empty(parent, &one.target(), &one.dir.relative.join(one.entry.name()), one.dir.depth);
     }
     let (Some(max), Some(left)) = (engine.options.max_delete, allowance.get()) else { return Ok(()) };
-    let count = sweep.count() + files.len() as u64;
+    let count = sweep.count + files.len() as u64;
     if count > left {
         let flag = if engine.options.delete.is_some() { "--delete" } else { "sync" };
         let message = format!("{flag} would remove {}, but --max-delete is {max}", plural(max - left + count, "entry"));
@@ -254,7 +255,7 @@ impl Extraneous<'_> {
         let mut found: Vec<_> = found.into_iter().filter_map(|entry| engine.ok(entry)).collect();
         found.retain(|(name, meta)| {
             let is_same = self.names.get(name) == Some(&meta.id);
-            if !is_same && sweep.removes() {
+            if !is_same && sweep.removes {
                 engine.warn(format!(
                     "{}: not deleted, because it changed during the copy",
                     existing.path.join(name).display()

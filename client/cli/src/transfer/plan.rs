@@ -39,7 +39,8 @@ pub struct Source {
 pub struct Sources {
     pub(super) found: Vec<Source>,
     pub(super) in_cluster: bool,
-    pub(super) operands: usize,
+    /// The number of sources, including those that do not exist.
+    pub operands: usize,
     pub(super) tally: Tally,
 }
 
@@ -131,11 +132,6 @@ impl Sources {
             context.out.keep_going(&mut sources.tally, added)?;
         }
         Ok(sources)
-    }
-
-    /// The number of sources, including those that do not exist.
-    pub fn count(&self) -> usize {
-        self.operands
     }
 
     /// Ends the command if no source exists, so that it does not wait for the cluster first.

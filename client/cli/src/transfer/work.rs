@@ -7,7 +7,7 @@ use std::sync::Arc;
 use dfs_proto::msg::meta::NewNode;
 use dfs_proto::{ErrorKind, FileKind};
 
-use super::attrs::{self, Age};
+use super::attrs;
 use super::decide::{Existing, Keep, Step};
 use super::dir::Dir;
 use super::engine::Engine;
@@ -233,7 +233,7 @@ fn update(engine: &Engine, source: &Node, target: &Node) -> Result {
         return Ok(());
     }
     if !engine.options.dry_run {
-        attrs::copy(engine, source, target, Age::Existing)?;
+        attrs::copy(engine, source, target, None, None)?;
     }
     engine.did(Action::Update, &target.path);
     Ok(())
@@ -251,7 +251,7 @@ fn make(engine: &Engine, item: &Item<'_>) -> Result<FileId> {
     place(engine, item, engine.options.keep == Keep::Nothing, |name| {
         let made = engine.target.make(dir, name, node.clone(), mode)?;
         attrs::count_omissions(engine, &source);
-        attrs::copy(engine, &source, &made, Age::New { replaced: None, mode: None })?;
+        attrs::copy(engine, &source, &made, None, None)?;
         Ok(made.meta.id)
     })
 }

@@ -27,7 +27,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     options.recursive = args.recursive || options.keep == Keep::Everything;
     transfer::with_session(context, true, async |remote| {
         let sources = Sources::cluster(context, remote, sources, &options).await?;
-        let destination = &operands::destination(context, remote, destination, sources.count()).await?;
+        let destination = &operands::destination(context, remote, destination, sources.operands).await?;
         transfer::copy(context, remote, "cp", sources, Destination::cluster(destination), options).await
     })
     .await

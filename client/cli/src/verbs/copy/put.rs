@@ -40,7 +40,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     operands::locate(context, [&mut destination]).await?;
     operands::require_writable([&destination]).await?;
     transfer::with_session(context, true, async |remote| {
-        let destination = operands::destination(context, remote, &destination, sources.count()).await?;
+        let destination = operands::destination(context, remote, &destination, sources.operands).await?;
         let destination = Destination::cluster(&destination);
         transfer::copy(context, remote, "put", sources, destination, options).await
     })
