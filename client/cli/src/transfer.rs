@@ -51,7 +51,7 @@ use tokio::sync::mpsc;
 pub use self::changes::changed;
 use self::cluster::ClusterTree;
 pub use self::decide::{Delete, Existing, Keep, Options};
-use self::engine::{Bridge, Engine};
+use self::engine::{Bridge, Engine, Sides};
 pub use self::extract::extract;
 pub use self::filter::Filter;
 pub use self::flags::{CommonFlags, CopyFlags, parse_rate, split_operands};
@@ -102,16 +102,9 @@ pub async fn copy(
     run(context, Sides { trees, overlap, bridge }, verb, sources, destination, options).await
 }
 
-struct Sides {
-    /// The source and the target.
-    trees: (Box<dyn Tree>, Box<dyn Tree>),
-    overlap: Overlap,
-    bridge: Bridge,
-}
-
 async fn run(
     context: &Context,
-    Sides { trees, overlap, bridge }: Sides,
+    sides: Sides,
     verb: &'static str,
     Sources { found, operands, tally, .. }: Sources,
     destination: Destination,
@@ -122,7 +115,8 @@ async fn run(
     let counts = Arc::new(Counts::default());
     let mut progress = Progress::new(&context.out, verb, Some(&options), Arc::clone(&counts), tally);
     let (events, mut received) = mpsc::channel(EVENTS_MAX);
-    let engine = Engine::new(trees, overlap, options, bridge.clone(), counts, events, context.out.verbose);
+    let bridge = sides.bridge.clone();
+    let engine = Engine::new(sides, options, counts, events, context.out.verbose);
     let running = tokio::task::spawn_blocking(move || engine.run(found, operands, &destination));
     let timer = bridge.clone();
     let timer = tokio::spawn(async move {

@@ -7,8 +7,9 @@ use super::scope::PathList;
 use super::tree::Meta;
 
 /// What to do with a target that exists.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub enum Existing {
+    #[default]
     Refuse,
     Skip,
     Replace,
@@ -17,8 +18,9 @@ pub enum Existing {
 }
 
 /// Which attributes of the source the copy gets. Each level includes the ones before it.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Keep {
+    #[default]
     Nothing,
     /// The times of everything but directories, which `sync` needs to recognise its copies.
     FileTimes,
@@ -39,7 +41,7 @@ pub struct Delete {
     pub from_empty: bool,
 }
 
-#[derive(Debug)]
+#[derive(Default, Debug)]
 pub struct Options {
     pub existing: Existing,
     pub keep: Keep,
@@ -150,22 +152,7 @@ mod tests {
     use crate::transfer::tree::test_meta;
 
     fn options(existing: Existing, sync: bool, checksum: bool) -> Options {
-        Options {
-            existing,
-            keep: Keep::Everything,
-            sync,
-            checksum,
-            delete: None,
-            max_delete: None,
-            dry_run: false,
-            check: false,
-            recursive: true,
-            filter: Filter::default(),
-            files_from: None,
-            one_file_system: false,
-            bytes_per_s: None,
-            threads: 1,
-        }
+        Options { existing, keep: Keep::Everything, sync, checksum, ..Options::default() }
     }
 
     #[test]

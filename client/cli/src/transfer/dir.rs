@@ -41,6 +41,11 @@ pub struct Dir<'a> {
     pub existing: Option<Node>,
     /// Set once the target is about to change. `None` if it could not be created.
     target: OnceLock<Option<Node>>,
+    flags: Flags,
+}
+
+#[derive(Default)]
+struct Flags {
     /// Entries in or below the target wait for their deletion.
     awaits_deletion: AtomicBool,
     /// This run will not delete all of them.
@@ -52,21 +57,8 @@ pub struct Dir<'a> {
 
 impl<'a> Dir<'a> {
     pub fn top(engine: &'a Engine, source: Option<Node>, path: PathBuf, existing: Option<Node>) -> Arc<Dir<'a>> {
-        let (relative, target, awaits_deletion, keeps_extraneous, misses_copy, has_vanished) = Default::default();
-        Arc::new(Dir {
-            engine,
-            parent: None,
-            source,
-            path,
-            relative,
-            depth: 0,
-            existing,
-            target,
-            awaits_deletion,
-            keeps_extraneous,
-            misses_copy,
-            has_vanished,
-        })
+        let (relative, target, flags) = Default::default();
+        Arc::new(Dir { engine, parent: None, source, path, relative, depth: 0, existing, target, flags })
     }
 
     pub fn child(self: &Arc<Self>, source: Node, name: &OsStr, existing: Option<Meta>) -> Arc<Dir<'a>> {
@@ -80,10 +72,7 @@ impl<'a> Dir<'a> {
             relative: self.relative.join(name),
             depth: self.depth + 1,
             target: OnceLock::new(),
-            awaits_deletion: AtomicBool::new(false),
-            keeps_extraneous: AtomicBool::new(false),
-            misses_copy: AtomicBool::new(false),
-            has_vanished: AtomicBool::new(false),
+            flags: Flags::default(),
         })
     }
 
@@ -128,7 +117,7 @@ impl<'a> Dir<'a> {
             (Err(failure), Some(source))
                 if changes::may_explain(&failure) && changes::has_left(&*engine.source, source) =>
             {
-                if !self.has_vanished.swap(true, Ordering::Relaxed) {
+                if !self.flags.has_vanished.swap(true, Ordering::Relaxed) {
                     engine.vanished(&source.path);
                 }
                 None
@@ -138,12 +127,12 @@ impl<'a> Dir<'a> {
     }
 
     pub fn note_missing_copy(&self) {
-        self.lineage().for_each(|dir| dir.misses_copy.store(true, Ordering::Relaxed));
+        self.lineage().for_each(|dir| dir.flags.misses_copy.store(true, Ordering::Relaxed));
     }
 
     /// Whether an entry to delete may be the only copy of a file that has been renamed and could not be copied.
     pub fn misses_copy(&self) -> bool {
-        self.misses_copy.load(Ordering::Relaxed)
+        self.flags.misses_copy.load(Ordering::Relaxed)
     }
 
     /// The target, ready to be changed. `None` in a dry run, and after a failure that has been reported.
@@ -154,7 +143,7 @@ impl<'a> Dir<'a> {
     /// Records that the target has entries to delete, and whether this run has planned to.
     pub fn note_extraneous(&self, is_planned: bool) {
         for dir in self.lineage() {
-            let flag = if is_planned { &dir.awaits_deletion } else { &dir.keeps_extraneous };
+            let flag = if is_planned { &dir.flags.awaits_deletion } else { &dir.flags.keeps_extraneous };
             flag.store(true, Ordering::Relaxed);
         }
     }
@@ -162,8 +151,8 @@ impl<'a> Dir<'a> {
     /// Whether the source's permissions would let further users reach entries that were to be deleted.
     fn would_expose(&self, source: &Node, target: &Node) -> Result<bool> {
         let engine = self.engine;
-        let has_left_any = self.keeps_extraneous.load(Ordering::Relaxed)
-            || self.awaits_deletion.load(Ordering::Relaxed) && engine.has_failed();
+        let has_left_any = self.flags.keeps_extraneous.load(Ordering::Relaxed)
+            || self.flags.awaits_deletion.load(Ordering::Relaxed) && engine.has_failed();
         if !has_left_any || engine.options.keep < Keep::Permissions {
             return Ok(false);
         }

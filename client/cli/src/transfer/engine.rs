@@ -9,7 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
-use tokio::sync::mpsc;
+use tokio::sync::mpsc::Sender;
 use tokio_util::sync::CancellationToken;
 
 use super::census;
@@ -79,6 +79,13 @@ impl Bridge {
     }
 }
 
+pub struct Sides {
+    /// The source and the target.
+    pub trees: (Box<dyn Tree>, Box<dyn Tree>),
+    pub overlap: Overlap,
+    pub bridge: Bridge,
+}
+
 pub struct Engine {
     pub source: Box<dyn Tree>,
     pub target: Box<dyn Tree>,
@@ -89,7 +96,7 @@ pub struct Engine {
     pub pace: Option<Pace>,
     pub turns: Turns,
     pub space: Space,
-    events: mpsc::Sender<Event>,
+    events: Sender<Event>,
     verbose: bool,
     /// Derived from the destination, so that a repeated command finds its temporary files without a listing.
     preferred_token: OnceLock<u32>,
@@ -113,15 +120,8 @@ pub struct Pass<'a, 'r> {
 }
 
 impl Engine {
-    pub fn new(
-        (source, target): (Box<dyn Tree>, Box<dyn Tree>),
-        overlap: Overlap,
-        options: Options,
-        bridge: Bridge,
-        counts: Arc<Counts>,
-        events: mpsc::Sender<Event>,
-        verbose: bool,
-    ) -> Engine {
+    pub fn new(sides: Sides, options: Options, counts: Arc<Counts>, events: Sender<Event>, verbose: bool) -> Engine {
+        let Sides { trees: (source, target), overlap, bridge } = sides;
         let pace = options.bytes_per_s.map(|rate| Pace::new(rate, Instant::now()));
         let (preferred_token, failures_in_a_row, has_failed) = Default::default();
         Engine {

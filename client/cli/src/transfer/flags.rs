@@ -1,7 +1,6 @@
 //! The flags that the copying verbs share.
 
 use super::decide::{Existing, Keep, Options};
-use super::filter::Filter;
 use crate::error::Failure;
 use crate::units;
 
@@ -45,18 +44,10 @@ impl CommonFlags {
                 (false, true) => Keep::Permissions,
                 (false, false) => Keep::Nothing,
             },
-            sync: false,
-            checksum: false,
-            delete: None,
-            max_delete: None,
-            dry_run: false,
-            check: false,
             recursive: true,
-            filter: Filter::default(),
-            files_from: None,
-            one_file_system: false,
             bytes_per_s: self.bwlimit.filter(|rate| *rate > 0),
             threads: self.threads.into(),
+            ..Options::default()
         }
     }
 }

@@ -101,25 +101,8 @@ impl Sources {
     pub fn stdin() -> Sources {
         let (now, caller) = (jiff::Timestamp::now(), users::caller());
         let now = Timestamp { secs: now.as_second(), nanos: now.subsec_nanosecond().unsigned_abs() };
-        let meta = Meta {
-            id: (0, 0),
-            kind: FileKind::File,
-            mode: 0o666 & !users::umask(),
-            uid: caller.uid,
-            gid: caller.gid,
-            nlink: 1,
-            rdev: 0,
-            size_bytes: 0,
-            data_bytes: 0,
-            atime: now,
-            mtime: now,
-            ctime: now,
-            born: None,
-            replication: None,
-            may_have_xattrs: false,
-            may_have_acl: false,
-            access: Access::Stdin,
-        };
+        let empty = Meta::empty_file(0o666 & !users::umask(), now);
+        let meta = Meta { uid: caller.uid, gid: caller.gid, access: Access::Stdin, ..empty };
         let source =
             Source { node: Node { path: "standard input".into(), meta }, name: None, named: false, referent: None };
         Sources { found: vec![source], in_cluster: false, operands: 1, tally: Tally::default() }

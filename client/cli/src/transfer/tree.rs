@@ -63,6 +63,29 @@ pub struct Node {
 }
 
 impl Meta {
+    /// An empty regular file without an identity, which root owns.
+    pub fn empty_file(mode: u16, time: Timestamp) -> Meta {
+        Meta {
+            id: (0, 0),
+            kind: FileKind::File,
+            mode,
+            uid: 0,
+            gid: 0,
+            nlink: 1,
+            rdev: 0,
+            size_bytes: 0,
+            data_bytes: 0,
+            atime: time,
+            mtime: time,
+            ctime: time,
+            born: None,
+            replication: None,
+            may_have_xattrs: false,
+            may_have_acl: false,
+            access: Access::Direct,
+        }
+    }
+
     pub fn is_dir(&self) -> bool {
         self.kind == FileKind::Directory
     }
@@ -204,23 +227,5 @@ pub fn timestamp(time: SystemTime) -> Option<Timestamp> {
 #[cfg(test)]
 pub fn test_meta(kind: FileKind, size_bytes: u64, secs: i64) -> Meta {
     let time = Timestamp { secs, nanos: 0 };
-    Meta {
-        id: (0, 1),
-        kind,
-        mode: 0o644,
-        uid: 0,
-        gid: 0,
-        nlink: 1,
-        rdev: 0,
-        size_bytes,
-        data_bytes: size_bytes,
-        atime: time,
-        mtime: time,
-        ctime: time,
-        born: None,
-        replication: None,
-        may_have_xattrs: false,
-        may_have_acl: false,
-        access: Access::Direct,
-    }
+    Meta { id: (0, 1), kind, size_bytes, data_bytes: size_bytes, ..Meta::empty_file(0o644, time) }
 }

@@ -175,6 +175,7 @@ async fn restore(
 }
 
 /// The restore of one operand.
+#[derive(Default)]
 struct Plan<'a> {
     /// The entries whose directories exist.
     first: Vec<Return<'a>>,
@@ -200,19 +201,6 @@ struct Filled {
 }
 
 impl<'a> Plan<'a> {
-    fn empty(span: Span) -> Plan<'a> {
-        Plan {
-            first: Vec::new(),
-            span,
-            directories: Vec::new(),
-            earlier: 0,
-            elsewhere: 0,
-            replaced: 0,
-            junctions: Vec::new(),
-            failures: Vec::new(),
-        }
-    }
-
     /// Attaches the removed junctions of the directories that have returned. Returns their number and their entries.
     async fn attach_junctions(
         &mut self,
@@ -268,7 +256,7 @@ impl<'a> Plan<'a> {
             Place::Junction(junction) => {
                 let target = attach(remote, (parent, &name), junction.target, path).await?;
                 let plan = Plan::inside(remote, args, contents, (target, path)).await?;
-                let empty = || Plan::empty(Span::around(junction.at, std::iter::empty()));
+                let empty = || Plan { span: Span::around(junction.at, std::iter::empty()), ..Plan::default() };
                 Ok(Plan { junctions: vec![target], ..plan.unwrap_or_else(empty) })
             }
             Place::There(_) => Err(contents.not_here(path)),
@@ -278,7 +266,7 @@ impl<'a> Plan<'a> {
     fn of_entry(back: Return<'a>, contents: &Contents) -> Plan<'a> {
         let times = contents.times_below(back.kept.attr.inode).into_iter();
         let span = Span::around(back.kept.removed_at(), times);
-        Plan { first: vec![back], ..Plan::empty(span) }
+        Plan { first: vec![back], span, ..Plan::default() }
     }
 
     /// For a directory that exists. An interrupted `rm -r` leaves some subdirectories too, and they get back what the same
@@ -306,7 +294,7 @@ impl<'a> Plan<'a> {
         // If files were only replaced, the restore fails for them and explains `--to`.
         let Some(anchor) = last_removal.or_else(|| times().max()) else { return Ok(None) };
         let span = Span::around(anchor, times());
-        let mut plan = Plan::empty(span);
+        let mut plan = Plan { span, ..Plan::default() };
         plan.first = plan.entries_of(args, contents, top, anchor.secs);
         plan.directories.push(Filled { inode: top.0, path: top.1.clone(), was_removed: false });
         for (inode, path) in origins.into_iter().filter(|(origin, _)| *origin != top.0) {

@@ -7,7 +7,7 @@ use dfs_proto::trash::records::History;
 const PAUSE_MAX_S: i64 = 5;
 
 /// The times of the first and the last entry of one removal, such as an `rm -r`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, Default, PartialEq, Eq, Debug)]
 pub struct Span {
     pub first: Timestamp,
     pub last: Timestamp,
