@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use dfs_proto::FileKind;
 
-use self::criteria::{AgeTest, SizeTest};
+use self::criteria::{Comparison, parse_days, parse_size, whole_days};
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
 use crate::operands::{self, Effect};
@@ -27,8 +27,8 @@ pub struct Args {
     #[arg(long, value_name = "PATTERN")]
     iname: Option<OsString>,
     /// Match the whole days since the last modification: +N more than N, -N less than N, N exactly
-    #[arg(long, value_name = "DAYS", allow_hyphen_values = true)]
-    mtime: Option<AgeTest>,
+    #[arg(long, value_name = "DAYS", allow_hyphen_values = true, value_parser = parse_days)]
+    mtime: Option<Comparison<i64>>,
     /// End each path with NUL instead of a newline, for `xargs -0`
     #[arg(long)]
     print0: bool,
@@ -39,8 +39,8 @@ pub struct Args {
     #[arg(long = "type", value_name = "LETTER", value_parser = parse_kind)]
     kind: Option<FileKind>,
     /// Match the size in bytes: +N more than N, -N less than N, N exactly; accepts the suffixes K, M and G
-    #[arg(long, allow_hyphen_values = true)]
-    size: Option<SizeTest>,
+    #[arg(long, allow_hyphen_values = true, value_parser = parse_size)]
+    size: Option<Comparison<u64>>,
     /// Descend at most this many directory levels
     #[arg(long, value_name = "LEVELS")]
     maxdepth: Option<usize>,
@@ -85,7 +85,7 @@ async fn search(
 fn matches(args: &Args, patterns: &[Pattern], visit: &Visit, now_s: i64) -> bool {
     let name = visit.path.names().last().map_or(&b"/"[..], |name| name.as_bytes());
     patterns.iter().all(|pattern| pattern.matches(name))
-        && args.mtime.is_none_or(|age| age.holds(now_s.saturating_sub(visit.attr.mtime.secs)))
+        && args.mtime.is_none_or(|days| days.holds(whole_days(now_s.saturating_sub(visit.attr.mtime.secs))))
         && args.kind.is_none_or(|kind| kind == visit.attr.kind)
         && args.size.is_none_or(|size| size.holds(visit.attr.size_bytes))
 }

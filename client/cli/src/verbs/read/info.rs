@@ -179,45 +179,37 @@ fn replica(node: NodeId, liveness: Liveness, damaged: bool, names: &NodeNames) -
     }
 }
 
+fn replica_object(chunk: &ChunkInfo, &(node, liveness): &(NodeId, Liveness), names: &NodeNames) -> Value {
+    let damaged = chunk.damaged.contains(&node);
+    json!({"node": node, "name": names.of(node), "state": liveness_name(liveness), "damaged": damaged})
+}
+
 pub fn object(info: &FileInfo, verified: &Verified, names: &NodeNames) -> Value {
-    let extents: Vec<_> = info
-        .extents
-        .iter()
-        .map(|extent| {
-            json!({
-                "file_offset": extent.file_offset,
-                "len_bytes": extent.len,
-                "chunk": extent.chunk,
-                "chunk_offset": extent.chunk_offset,
-            })
+    let extents = info.extents.iter().map(|extent| {
+        json!({
+            "file_offset": extent.file_offset,
+            "len_bytes": extent.len,
+            "chunk": extent.chunk,
+            "chunk_offset": extent.chunk_offset,
         })
-        .collect();
-    let chunks: Vec<_> = info
-        .chunks
-        .iter()
-        .map(|chunk| {
-            let replicas: Vec<_> = chunk
-                .replicas
-                .iter()
-                .map(|(node, liveness)| {
-                    json!({
-                        "node": node, "name": names.of(*node), "state": liveness_name(*liveness),
-                        "damaged": chunk.damaged.contains(node), "last_verified": verified.at(chunk.chunk, *node),
-                    })
-                })
-                .collect();
-            json!({
-                "chunk": chunk.chunk,
-                "epoch": chunk.epoch,
-                "len_bytes": chunk.len,
-                "lost_bytes": chunk.lost,
-                "live_bytes": chunk.live_bytes,
-                "sealed": chunk.sealed,
-                "target": chunk.target,
-                "replicas": replicas,
-            })
+    });
+    let chunks = info.chunks.iter().map(|chunk| {
+        let replicas = chunk.replicas.iter().map(|replica @ (node, _)| {
+            let mut object = replica_object(chunk, replica, names);
+            object["last_verified"] = json!(verified.at(chunk.chunk, *node));
+            object
+        });
+        json!({
+            "chunk": chunk.chunk,
+            "epoch": chunk.epoch,
+            "len_bytes": chunk.len,
+            "lost_bytes": chunk.lost,
+            "live_bytes": chunk.live_bytes,
+            "sealed": chunk.sealed,
+            "target": chunk.target,
+            "replicas": replicas.collect::<Value>(),
         })
-        .collect();
+    });
     let oldest = verified.oldest().and_then(|(chunk, node, _)| verified.at(chunk, node));
-    json!({"extents": extents, "chunks": chunks, "oldest_verified": oldest})
+    json!({"extents": extents.collect::<Value>(), "chunks": chunks.collect::<Value>(), "oldest_verified": oldest})
 }

@@ -106,15 +106,14 @@ impl Clause {
     fn apply(&self, mode: u16, directory: bool, umask: u16) -> u16 {
         let who = if self.who == 0 { 0o777 & !umask } else { self.who };
         let named = if self.who == 0 { 0o777 } else { self.who };
+        let set_id = (if named & 0o700 != 0 { 0o4000 } else { 0 }) | (if named & 0o070 != 0 { 0o2000 } else { 0 });
         let mut bits = 0;
         for what in &self.what {
             bits |= match *what {
                 What::Bit(bit) => (bit * 0o111) & who,
                 What::ExecuteIfAny if directory || mode & 0o111 != 0 => 0o111 & who,
                 What::ExecuteIfAny => 0,
-                What::SetId => {
-                    (if named & 0o700 != 0 { 0o4000 } else { 0 }) | (if named & 0o070 != 0 { 0o2000 } else { 0 })
-                }
+                What::SetId => set_id,
                 What::Sticky if named & 0o007 != 0 => 0o1000,
                 What::Sticky => 0,
                 What::CopyOf(shift) => (((mode >> shift) & 7) * 0o111) & who,
@@ -123,14 +122,8 @@ impl Clause {
         match self.operator {
             '+' => mode | bits,
             '-' => mode & !bits,
-            _ => {
-                let special = if directory {
-                    0
-                } else {
-                    (if named & 0o700 != 0 { 0o4000 } else { 0 }) | (if named & 0o070 != 0 { 0o2000 } else { 0 })
-                };
-                mode & !(named | special) | bits
-            }
+            _ if directory => mode & !named | bits,
+            _ => mode & !(named | set_id) | bits,
         }
     }
 }

@@ -1,53 +1,35 @@
 //! What `find` compares: sizes and ages with bounds.
 
 use std::cmp::Ordering;
-use std::str::FromStr;
 
-use crate::units::parse_size;
+use crate::units;
+
+/// `+N` holds for more than N, `-N` for less than N, and `N` for exactly N.
+#[derive(Clone, Copy, Debug)]
+pub struct Comparison<T>(Ordering, T);
+
+impl<T: Ord> Comparison<T> {
+    pub fn holds(self, value: T) -> bool {
+        value.cmp(&self.1) == self.0
+    }
+}
 
 /// `+1M`, `-4k`, `100`. Bytes are compared exactly, not rounded up to the unit first.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct SizeTest {
-    ordering: Ordering,
-    bytes: u64,
+pub fn parse_size(text: &str) -> Result<Comparison<u64>, String> {
+    let (ordering, size) = split_sign(text);
+    Ok(Comparison(ordering, units::parse_size(size)?))
 }
 
-impl SizeTest {
-    pub fn holds(self, bytes: u64) -> bool {
-        bytes.cmp(&self.bytes) == self.ordering
-    }
+/// `+7`, `-1`, `0`.
+pub fn parse_days(text: &str) -> Result<Comparison<i64>, String> {
+    let (ordering, days) = split_sign(text);
+    let days: u32 = days.parse().map_err(|_| "give a whole number of days, such as 7, +7 or -7".to_owned())?;
+    Ok(Comparison(ordering, days.into()))
 }
 
-impl FromStr for SizeTest {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<SizeTest, String> {
-        let (ordering, size) = split_sign(text);
-        Ok(SizeTest { ordering, bytes: parse_size(size)? })
-    }
-}
-
-/// `+7`, `-1`, `0`. The age is rounded down to whole days first, as GNU find does.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct AgeTest {
-    ordering: Ordering,
-    days: u32,
-}
-
-impl AgeTest {
-    pub fn holds(self, age_s: i64) -> bool {
-        age_s.div_euclid(24 * 60 * 60).cmp(&i64::from(self.days)) == self.ordering
-    }
-}
-
-impl FromStr for AgeTest {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<AgeTest, String> {
-        let (ordering, days) = split_sign(text);
-        let days = days.parse().map_err(|_| "give a whole number of days, such as 7, +7 or -7".to_owned())?;
-        Ok(AgeTest { ordering, days })
-    }
+/// Rounds an age down to whole days, as GNU find does.
+pub fn whole_days(age_s: i64) -> i64 {
+    age_s.div_euclid(24 * 60 * 60)
 }
 
 fn split_sign(text: &str) -> (Ordering, &str) {
@@ -64,19 +46,20 @@ mod tests {
 
     #[test]
     fn sizes_are_compared_exactly() {
-        let test = |text: &str| text.parse::<SizeTest>().unwrap();
+        let test = |text: &str| parse_size(text).unwrap();
         assert!(test("+1M").holds((1 << 20) + 1));
         assert!(!test("+1M").holds(1 << 20));
         assert!(test("-1k").holds(1023));
         assert!(test("100").holds(100));
         assert!(!test("100c").holds(101));
-        assert!("+".parse::<SizeTest>().is_err());
-        assert!("big".parse::<SizeTest>().is_err());
+        assert!(parse_size("+").is_err());
+        assert!(parse_size("big").is_err());
     }
 
     #[test]
     fn ages_are_rounded_down_to_days() {
-        let holds = |text: &str| [0, 23, 24, 47, 48].map(|hours| text.parse::<AgeTest>().unwrap().holds(hours * 3600));
+        let holds =
+            |text: &str| [0, 23, 24, 47, 48].map(|hours| parse_days(text).unwrap().holds(whole_days(hours * 3600)));
         assert_eq!(holds("-1"), [true, true, false, false, false]);
         assert_eq!(holds("1"), [false, false, true, true, false]);
         assert_eq!(holds("+1"), [false, false, false, false, true]);

@@ -8,8 +8,7 @@ use dfs_proto::msg::stripes::{StripeInfo, StripeState};
 use dfs_proto::{ChunkId, InodeId};
 use serde_json::{Value, json};
 
-use super::replica;
-use crate::cluster_status::liveness_name;
+use super::{replica, replica_object};
 use crate::context::Context;
 use crate::error::Result;
 use crate::node_names::NodeNames;
@@ -106,12 +105,7 @@ fn member_text(member: &ChunkInfo, names: &NodeNames) -> String {
 
 fn object(stripe: &StripeInfo, names: &NodeNames) -> Value {
     let member = |member: &ChunkInfo| {
-        let replicas = member.replicas.iter().map(|(node, liveness)| {
-            json!({
-                "node": node, "name": names.of(*node), "state": liveness_name(*liveness),
-                "damaged": member.damaged.contains(node),
-            })
-        });
+        let replicas = member.replicas.iter().map(|replica| replica_object(member, replica, names));
         json!({"chunk": member.chunk, "len_bytes": member.len, "replicas": replicas.collect::<Vec<_>>()})
     };
     let (data, parity) = split(stripe);
