@@ -18,6 +18,25 @@ pub enum Kind {
     Gateway,
 }
 
+/// What the members of one kind have in common.
+struct Traits {
+    prefix: &'static str,
+    base_id: u64,
+    role: Role,
+    config: &'static str,
+}
+
+impl Kind {
+    fn traits(self) -> Traits {
+        match self {
+            Kind::Namenode => Traits { prefix: "nn", base_id: 0, role: Role::Namenode, config: "namenode.toml" },
+            Kind::Datanode => Traits { prefix: "dn", base_id: 100, role: Role::Datanode, config: "datanode.toml" },
+            Kind::Mount => Traits { prefix: "m", base_id: ADMIN_ID.0, role: Role::Client, config: "cluster.toml" },
+            Kind::Gateway => Traits { prefix: "gw", base_id: 1900, role: Role::Client, config: "cluster.toml" },
+        }
+    }
+}
+
 /// A process of the cluster: `nn1`, `dn4`, `m1`, `gw1`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Member {
@@ -61,12 +80,7 @@ impl Member {
     }
 
     pub fn name(self) -> String {
-        let prefix = match self.kind {
-            Kind::Namenode => "nn",
-            Kind::Datanode => "dn",
-            Kind::Mount => "m",
-            Kind::Gateway => "gw",
-        };
+        let prefix = self.kind.traits().prefix;
         match self.group() {
             GroupId::FIRST => format!("{prefix}{}", self.index),
             group => format!("{prefix}{}-g{group}", self.id().0 - group.namenode(0).0),
@@ -75,29 +89,11 @@ impl Member {
 
     /// Namenodes from 1, datanodes from 101, mounts from 1001, gateways from 1901: no number is used twice.
     pub fn id(self) -> NodeId {
-        let base = match self.kind {
-            Kind::Namenode => 0,
-            Kind::Datanode => 100,
-            Kind::Mount => ADMIN_ID.0,
-            Kind::Gateway => 1900,
-        };
-        NodeId(base + self.index as u64)
+        NodeId(self.kind.traits().base_id + self.index as u64)
     }
 
     pub fn role(self) -> Role {
-        match self.kind {
-            Kind::Namenode => Role::Namenode,
-            Kind::Datanode => Role::Datanode,
-            Kind::Mount | Kind::Gateway => Role::Client,
-        }
-    }
-
-    fn config_name(self) -> &'static str {
-        match self.kind {
-            Kind::Namenode => "namenode.toml",
-            Kind::Datanode => "datanode.toml",
-            Kind::Mount | Kind::Gateway => "cluster.toml",
-        }
+        self.kind.traits().role
     }
 }
 
@@ -164,7 +160,7 @@ impl Layout {
     }
 
     pub fn config(&self, member: Member) -> PathBuf {
-        self.folder(member).join(member.config_name())
+        self.folder(member).join(member.kind.traits().config)
     }
 
     pub fn pid(&self, member: Member) -> PathBuf {

@@ -65,14 +65,7 @@ enum Task {
         late: Late,
     },
     /// Remove snapshots, and permanently delete the data that only they refer to
-    Remove {
-        /// Names of the snapshots
-        #[arg(required = true, value_parser = parse_name)]
-        names: Vec<Name>,
-        /// Directory that the snapshots are of; it may have been removed
-        #[arg(long, default_value = "/")]
-        dir: DfsPath,
-    },
+    Remove(protect::Targets),
     /// Prevent the removal of snapshots for a period, or extend their locks
     Lock(protect::LockArgs),
     /// Lift the governance locks of snapshots
@@ -109,10 +102,10 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let intent = operands::Intent::reading_if(matches!(task, Task::List { .. } | Task::Manifest(_) | Task::Diff(_)));
     let path = match &mut task {
         Task::List { path } => path.as_mut(),
-        Task::Create { dir: path, .. } | Task::Remove { dir: path, .. } | Task::Restore { path, .. } => Some(path),
+        Task::Create { dir: path, .. } | Task::Restore { path, .. } => Some(path),
         Task::Schedule(args) => args.directory.as_mut(),
         Task::Lock(args) => Some(&mut args.targets.dir),
-        Task::Unlock(targets) => Some(&mut targets.dir),
+        Task::Remove(targets) | Task::Unlock(targets) => Some(&mut targets.dir),
         Task::Hold(args) | Task::Release(args) => Some(&mut args.targets.dir),
         Task::Manifest(args) => Some(&mut args.path),
         Task::Diff(args) => Some(&mut args.path),
@@ -125,7 +118,7 @@ async fn perform(context: &Context, remote: &Remote, task: Task) -> Result {
     match task {
         Task::List { path } => list(context, remote, path).await,
         Task::Create { name, keep, dir, late } => create(context, remote, &dir, name, keep, late).await,
-        Task::Remove { names, dir } => remove(context, remote, &dir, &names).await,
+        Task::Remove(targets) => remove(context, remote, &targets.dir, &targets.names).await,
         Task::Schedule(args) => schedule::run(context, remote, &args).await,
         Task::Lock(args) => protect::lock(context, remote, &args).await,
         Task::Unlock(args) => protect::unlock(context, remote, &args).await,

@@ -21,7 +21,7 @@ use crate::units::{self, TypedDuration};
 pub struct Targets {
     /// Names of the snapshots
     #[arg(required = true, value_parser = parse_name)]
-    names: Vec<Name>,
+    pub names: Vec<Name>,
     /// Directory that the snapshots are of; it may have been removed
     #[arg(long, default_value = "/")]
     pub dir: DfsPath,

@@ -147,13 +147,9 @@ impl Contents {
                 match state {
                     State::Removed(at) => {
                         let (path, target) = (DfsPath::from_bytes(&path)?, id.target());
-                        rest.junctions.extend(place.map(|(parent, name)| RemovedJunction {
-                            path,
-                            parent,
-                            name,
-                            target,
-                            at,
-                        }));
+                        if let Some((parent, name)) = place {
+                            rest.junctions.push(RemovedJunction { path, parent, name, target, at });
+                        }
                     }
                     State::Detached => {}
                     State::Missing | State::Outdated => {
