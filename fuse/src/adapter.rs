@@ -45,11 +45,11 @@ use crate::fs::guard::Effect;
 use crate::fs::rates::Charge;
 use crate::fs::signals::Kind;
 use answer::{
-    attr, copied, created, data, directory, directory_plus, empty, entry, linked, opened, opened_directory, place,
-    queried_attr, sized, statistics, tested,
+    attr, created, data, directory, directory_plus, empty, entry, linked, opened, opened_directory, or_error,
+    queried_attr, sized,
 };
 use call::{Call, TRAFFIC, call};
-use convert::{errno, file_kind, handle_in, lock_request, set_time};
+use convert::{file_kind, found_lock, handle_in, lock_request, set_time};
 pub use dispatch::Adapter;
 
 impl Filesystem for Adapter {
@@ -406,7 +406,7 @@ impl Filesystem for Adapter {
         let handle = handle_in(fh);
         let asked = lock_request(LockSpace::Range, owner, start, end, typ, 0);
         let call = call!("getlk", request, ino);
-        self.start(call, move |fs| async move { fs.test_lock(handle, asked).await }, tested(reply));
+        self.start(call, move |fs| async move { fs.test_lock(handle, asked).await }, or_error(reply, found_lock));
     }
 
     fn setlk(
@@ -493,7 +493,8 @@ impl Filesystem for Adapter {
     fn lseek(&self, request: &Request, ino: INodeNo, fh: FileHandle, offset: u64, whence: Whence, reply: ReplyLseek) {
         let handle = handle_in(fh);
         let call = call!("lseek", request, ino);
-        self.start(call, |fs| async move { fs.seek(handle, offset, whence == Whence::Data).await }, place(reply));
+        let answer = or_error(reply, ReplyLseek::offset);
+        self.start(call, |fs| async move { fs.seek(handle, offset, whence == Whence::Data).await }, answer);
     }
 
     fn copy_file_range(
@@ -513,7 +514,8 @@ impl Filesystem for Adapter {
         let from = Start { handle: handle_in(fh_in), offset: offset_in };
         let to = Start { handle: handle_in(fh_out), offset: offset_out };
         let call = call!("copy_file_range", request, ino_out);
-        self.start(call, |fs| async move { fs.copy_range(who, from, to, len).await }, copied(reply));
+        let answer = or_error(reply, ReplyCopyFileRange::copied);
+        self.start(call, |fs| async move { fs.copy_range(who, from, to, len).await }, answer);
     }
 
     fn opendir(&self, request: &Request, ino: INodeNo, _flags: OpenFlags, reply: ReplyOpen) {
@@ -561,7 +563,7 @@ impl Filesystem for Adapter {
 
     fn statfs(&self, request: &Request, ino: INodeNo, reply: ReplyStatfs) {
         let (call, who, inode) = (call!("statfs", request, ino), self.requester(request), self.inode(ino));
-        self.start(call, |fs| async move { fs.statfs(who, inode).await }, statistics(reply));
+        self.start(call, |fs| async move { fs.statfs(who, inode).await }, or_error(reply, convert::statfs));
     }
 
     fn access(&self, request: &Request, ino: INodeNo, mask: AccessFlags, reply: ReplyEmpty) {
@@ -618,10 +620,10 @@ impl Filesystem for Adapter {
         _: u32,
         reply: ReplyIoctl,
     ) {
-        reply.error(errno(Errno::UNKNOWN_REQUEST));
+        reply.error(fuser::Errno::ENOSYS);
     }
 
     fn poll(&self, _: &Request, _: INodeNo, _: FileHandle, _: PollEvents, _: Option<PollNotifier>, reply: ReplyPoll) {
-        reply.error(errno(Errno::UNKNOWN_REQUEST));
+        reply.error(fuser::Errno::ENOSYS);
     }
 }

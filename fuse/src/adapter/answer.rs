@@ -5,8 +5,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_client::Space;
-use dfs_proto::msg::meta::LockClaim;
 use dfs_proto::{Attr, InodeId};
 use fuser::{
     FopenFlags, INodeNo, ReplyAttr, ReplyCopyFileRange, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus,
@@ -14,7 +12,7 @@ use fuser::{
     StatxAttr,
 };
 
-use super::convert::{self, errno, file_attr, file_type, generation, handle_out, node};
+use super::convert::{self, file_attr, file_type, generation, handle_out, node};
 use crate::fs::Fs;
 use crate::fs::directory::Listed;
 use crate::fs::errno::Errno;
@@ -24,6 +22,34 @@ use crate::fs::recalled_pages::PageLock;
 /// The kernel must not cache the reply.
 const TTL: Duration = Duration::ZERO;
 
+/// Any of fuser's replies. Each has a method `error`, but no public trait unites them.
+pub trait Reply {
+    fn refuse(self, error: Errno);
+}
+
+macro_rules! replies {
+    ($($reply:ty),*) => {$(
+        impl Reply for $reply {
+            fn refuse(self, error: Errno) {
+                self.error(fuser::Errno::from_i32(error.0));
+            }
+        }
+    )*};
+}
+
+replies! {
+    ReplyAttr, ReplyCopyFileRange, ReplyCreate, ReplyData, ReplyDirectory, ReplyDirectoryPlus, ReplyEmpty, ReplyEntry,
+    ReplyLock, ReplyLseek, ReplyOpen, ReplyStatfs, ReplyStatx, ReplyWrite, ReplyXattr
+}
+
+/// Passes a successful result to `send`, and replies to any other with its error number.
+pub fn or_error<R: Reply, T>(reply: R, send: impl FnOnce(R, T)) -> impl FnOnce(Result<T, Errno>) {
+    move |result| match result {
+        Ok(value) => send(reply, value),
+        Err(error) => reply.refuse(error),
+    }
+}
+
 /// The reply for a name that was looked up or created in `parent`.
 pub fn entry(
     fs: Arc<Fs>,
@@ -32,64 +58,49 @@ pub fn entry(
     reply: ReplyEntry,
 ) -> impl FnOnce(Result<Attr, Errno>) + use<> {
     let name = name.to_owned();
-    move |result| match result {
-        Ok(attr) => {
-            fs.told_name(parent, &name, &attr);
-            let (name, attributes) = (fs.name_ttl(parent, &name, &attr), entry_attr_ttl(&fs, &attr));
-            let attr = file_attr(&attr);
-            reply.entry_with_ttls(&attributes, &name, &attr, generation(&attr));
-        }
-        Err(error) => reply.error(errno(error)),
-    }
+    or_error(reply, move |reply, attr: Attr| {
+        fs.told_name(parent, &name, &attr);
+        let (name, attributes) = (fs.name_ttl(parent, &name, &attr), entry_attr_ttl(&fs, &attr));
+        let attr = file_attr(&attr);
+        reply.entry_with_ttls(&attributes, &name, &attr, generation(&attr));
+    })
 }
 
 /// As `entry`, for an inode that the kernel may already know. Unlike other replies, the kernel treats this one as newer
 /// than any invalidation in the meantime, so it gets no TTL.
 pub fn linked(fs: Arc<Fs>, reply: ReplyEntry) -> impl FnOnce(Result<Attr, Errno>) {
-    move |result| match result {
-        Ok(attr) => {
-            fs.told(&attr, 1);
-            let is_top = attr.inode == fs.root.get();
-            let mut attr = file_attr(&attr);
-            if is_top {
-                attr.ino = INodeNo::ROOT;
-            }
-            reply.entry(&TTL, &attr, generation(&attr));
+    or_error(reply, move |reply, attr: Attr| {
+        fs.told(&attr, 1);
+        let is_top = attr.inode == fs.root.get();
+        let mut attr = file_attr(&attr);
+        if is_top {
+            attr.ino = INodeNo::ROOT;
         }
-        Err(error) => reply.error(errno(error)),
-    }
+        reply.entry(&TTL, &attr, generation(&attr));
+    })
 }
 
 pub fn attr(fs: Arc<Fs>, reply: ReplyAttr) -> impl FnOnce(Result<Attr, Errno>) {
-    move |result| match result {
-        Ok(attr) => {
-            fs.told(&attr, 0);
-            reply.attr(&fs.attr_ttl(&attr), &file_attr(&attr));
-        }
-        Err(error) => reply.error(errno(error)),
-    }
+    or_error(reply, move |reply, attr: Attr| {
+        fs.told(&attr, 0);
+        reply.attr(&fs.attr_ttl(&attr), &file_attr(&attr));
+    })
 }
 
 /// As `attr`, for `getattr`. The kernel ignores this reply if a write has overtaken it.
 pub fn queried_attr(fs: Arc<Fs>, reply: ReplyAttr) -> impl FnOnce(Result<Attr, Errno>) {
-    move |result| match result {
-        Ok(attr) => {
-            let (ttl, attr) = queried(&fs, &attr);
-            reply.attr(&ttl, &attr);
-        }
-        Err(error) => reply.error(errno(error)),
-    }
+    or_error(reply, move |reply, attr: Attr| {
+        let (ttl, attr) = queried(&fs, &attr);
+        reply.attr(&ttl, &attr);
+    })
 }
 
 /// As `queried_attr`, with the birth time.
 pub fn statx(fs: Arc<Fs>, reply: ReplyStatx) -> impl FnOnce(Result<Attr, Errno>) {
-    move |result| match result {
-        Ok(attr) => {
-            let (ttl, attr) = queried(&fs, &attr);
-            reply.statx(&ttl, &StatxAttr { btime: Some(attr.crtime), ..StatxAttr::from(attr) });
-        }
-        Err(error) => reply.error(errno(error)),
-    }
+    or_error(reply, move |reply, attr: Attr| {
+        let (ttl, attr) = queried(&fs, &attr);
+        reply.statx(&ttl, &StatxAttr { btime: Some(attr.crtime), ..StatxAttr::from(attr) });
+    })
 }
 
 /// Records that the kernel gets these attributes, and returns them with the time for which it may cache them.
@@ -102,45 +113,32 @@ fn queried(fs: &Fs, attr: &Attr) -> (Duration, fuser::FileAttr) {
 }
 
 pub fn data<T: AsRef<[u8]>>(reply: ReplyData) -> impl FnOnce(Result<T, Errno>) {
-    |result| match result {
-        Ok(bytes) => reply.data(bytes.as_ref()),
-        Err(error) => reply.error(errno(error)),
-    }
+    or_error(reply, |reply, bytes: T| reply.data(bytes.as_ref()))
 }
 
 /// Replies with the bytes for a buffer of `size`, or with their number if `size` is 0.
 pub fn sized(reply: ReplyXattr, size: u32) -> impl FnOnce(Result<Vec<u8>, Errno>) {
-    move |result| match result {
+    or_error(reply, move |reply, bytes: Vec<u8>| match bytes.len() {
         // At most 64 KiB.
-        Ok(bytes) if size == 0 => reply.size(bytes.len() as u32),
-        Ok(bytes) if bytes.len() > size as usize => reply.error(errno(Errno::RANGE)),
-        Ok(bytes) => reply.data(&bytes),
-        Err(error) => reply.error(errno(error)),
-    }
+        len if size == 0 => reply.size(len as u32),
+        len if len > size as usize => reply.refuse(Errno::RANGE),
+        _ => reply.data(&bytes),
+    })
 }
 
 pub fn empty(reply: ReplyEmpty) -> impl FnOnce(Result<(), Errno>) {
-    |result| match result {
-        Ok(()) => reply.ok(),
-        Err(error) => reply.error(errno(error)),
-    }
+    or_error(reply, |reply, ()| reply.ok())
 }
 
 pub fn opened(fs: Arc<Fs>, reply: ReplyOpen) -> impl FnOnce(Result<Opened, Errno>) {
-    move |result| match result {
-        Ok(opened) => {
-            let flags = open_flags(&opened);
-            reply.opened(handle_out(fs.admit(opened)), flags);
-        }
-        Err(error) => reply.error(errno(error)),
-    }
+    or_error(reply, move |reply, opened: Opened| {
+        let flags = open_flags(&opened);
+        reply.opened(handle_out(fs.admit(opened)), flags);
+    })
 }
 
 pub fn opened_directory(fs: Arc<Fs>, reply: ReplyOpen) -> impl FnOnce(Result<InodeId, Errno>) {
-    move |result| match result {
-        Ok(inode) => reply.opened(handle_out(fs.open_directory(inode)), FopenFlags::empty()),
-        Err(error) => reply.error(errno(error)),
-    }
+    or_error(reply, move |reply, inode| reply.opened(handle_out(fs.open_directory(inode)), FopenFlags::empty()))
 }
 
 pub fn created(
@@ -149,28 +147,18 @@ pub fn created(
     name: Option<OsString>,
     reply: ReplyCreate,
 ) -> impl FnOnce(Result<(Attr, Opened), Errno>) {
-    move |result| match result {
-        Ok((attr, opened)) => {
-            let flags = open_flags(&opened);
-            // The kernel would ask for the attributes next. For an existing file, this reply could replace newer ones.
-            let attributes = if opened.is_new { fs.queried_attr_ttl(&attr) } else { TTL };
-            let handle = handle_out(fs.admit(opened));
-            match name {
-                Some(name) => fs.told_name(parent, &name, &attr),
-                None => fs.told(&attr, 1),
-            }
-            let attr = file_attr(&attr);
-            reply.created_with_ttls(&attributes, &TTL, &attr, generation(&attr), handle, flags);
+    or_error(reply, move |reply, (attr, opened): (Attr, Opened)| {
+        let flags = open_flags(&opened);
+        // The kernel would ask for the attributes next. For an existing file, this reply could replace newer ones.
+        let attributes = if opened.is_new { fs.queried_attr_ttl(&attr) } else { TTL };
+        let handle = handle_out(fs.admit(opened));
+        match name {
+            Some(name) => fs.told_name(parent, &name, &attr),
+            None => fs.told(&attr, 1),
         }
-        Err(error) => reply.error(errno(error)),
-    }
-}
-
-pub fn copied(reply: ReplyCopyFileRange) -> impl FnOnce(Result<u64, Errno>) {
-    |result| match result {
-        Ok(len) => reply.copied(len),
-        Err(error) => reply.error(errno(error)),
-    }
+        let attr = file_attr(&attr);
+        reply.created_with_ttls(&attributes, &TTL, &attr, generation(&attr), handle, flags);
+    })
 }
 
 /// The kernel has `copied` the bytes into its pages, and keeps them there even if the write fails.
@@ -184,10 +172,7 @@ pub fn write(
     move |result| {
         let answer = move || {
             drop(locked);
-            match result {
-                Ok(len) => reply.written(len),
-                Err(error) => reply.error(errno(error)),
-            }
+            or_error(reply, ReplyWrite::written)(result);
         };
         let Some((inode, range)) = copied.filter(|_| result.is_err()) else { return answer() };
         runtime.spawn(async move {
@@ -197,71 +182,44 @@ pub fn write(
     }
 }
 
-pub fn place(reply: ReplyLseek) -> impl FnOnce(Result<u64, Errno>) {
-    |result| match result {
-        Ok(offset) => reply.offset(offset),
-        Err(error) => reply.error(errno(error)),
-    }
-}
-
-pub fn tested(reply: ReplyLock) -> impl FnOnce(Result<Option<LockClaim>, Errno>) {
-    |result| match result {
-        Ok(found) => convert::found_lock(reply, found),
-        Err(error) => reply.error(errno(error)),
-    }
-}
-
-pub fn statistics(reply: ReplyStatfs) -> impl FnOnce(Result<Space, Errno>) {
-    |result| match result {
-        Ok(stat) => convert::statfs(reply, &stat),
-        Err(error) => reply.error(errno(error)),
-    }
-}
-
 /// Replies with as many entries as fit. The kernel asks again for the rest.
-pub fn directory(mut reply: ReplyDirectory) -> impl FnOnce(Result<Vec<Listed>, Errno>) {
-    |result| match result {
-        Ok(entries) => {
-            for entry in entries {
-                let name = convert::os_str(&entry.name);
-                if reply.add(node(entry.inode), entry.position, file_type(entry.kind), name) {
-                    break;
-                }
+pub fn directory(reply: ReplyDirectory) -> impl FnOnce(Result<Vec<Listed>, Errno>) {
+    or_error(reply, |mut reply, entries: Vec<Listed>| {
+        for entry in entries {
+            let name = convert::os_str(&entry.name);
+            if reply.add(node(entry.inode), entry.position, file_type(entry.kind), name) {
+                break;
             }
-            reply.ok();
         }
-        Err(error) => reply.error(errno(error)),
-    }
+        reply.ok();
+    })
 }
 
 /// As `directory`, with attributes.
 pub fn directory_plus(
     fs: Arc<Fs>,
     directory: InodeId,
-    mut reply: ReplyDirectoryPlus,
+    reply: ReplyDirectoryPlus,
 ) -> impl FnOnce(Result<Vec<Listed>, Errno>) {
-    move |result| match result {
-        Ok(entries) => {
-            for entry in entries {
-                let name = convert::os_str(&entry.name);
-                let attr = convert::listed_attr(&entry);
-                // The name and the attributes share one TTL.
-                let ttl = entry
-                    .attr
-                    .as_ref()
-                    .map_or(TTL, |attr| fs.listed_name_ttl(directory, name, attr).min(entry_attr_ttl(&fs, attr)));
-                if reply.add(entry.position, name, &ttl, &attr, generation(&attr)) {
-                    break;
-                }
-                // `.` and `..` have no attributes, and the kernel takes no reference for them.
-                if let Some(attr) = &entry.attr {
-                    fs.told_name(directory, name, attr);
-                }
+    or_error(reply, move |mut reply, entries: Vec<Listed>| {
+        for entry in entries {
+            let name = convert::os_str(&entry.name);
+            let attr = convert::listed_attr(&entry);
+            // The name and the attributes share one TTL.
+            let ttl = entry
+                .attr
+                .as_ref()
+                .map_or(TTL, |attr| fs.listed_name_ttl(directory, name, attr).min(entry_attr_ttl(&fs, attr)));
+            if reply.add(entry.position, name, &ttl, &attr, generation(&attr)) {
+                break;
             }
-            reply.ok();
+            // `.` and `..` have no attributes, and the kernel takes no reference for them.
+            if let Some(attr) = &entry.attr {
+                fs.told_name(directory, name, attr);
+            }
         }
-        Err(error) => reply.error(errno(error)),
-    }
+        reply.ok();
+    })
 }
 
 /// The inode number of an entry must be its node ID, so the kernel has to ask `getattr` for a [`convert::stable_number`].

@@ -13,7 +13,6 @@ use fuser::{
 };
 
 use crate::fs::directory::Listed;
-use crate::fs::errno::Errno;
 use crate::fs::handles::HandleId;
 use crate::fs::locks::LockRequest;
 
@@ -86,10 +85,6 @@ pub fn found_lock(reply: ReplyLock, found: Option<LockClaim>) {
 
 pub fn os_str(bytes: &[u8]) -> &OsStr {
     OsStr::from_bytes(bytes)
-}
-
-pub fn errno(errno: Errno) -> fuser::Errno {
-    fuser::Errno::from_i32(errno.0)
 }
 
 pub fn file_kind(kind: FileType) -> FileKind {
@@ -171,7 +166,7 @@ pub fn listed_attr(entry: &Listed) -> FileAttr {
     }
 }
 
-pub fn statfs(reply: ReplyStatfs, stat: &Space) {
+pub fn statfs(reply: ReplyStatfs, stat: Space) {
     let block = u64::from(STATFS_BLOCK_BYTES);
     let free = stat.free_bytes / block;
     let total = stat.total_bytes / block;

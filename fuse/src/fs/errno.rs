@@ -30,8 +30,6 @@ impl Errno {
     pub const IO: Errno = Errno(libc::EIO);
     pub const NO_LOCKS: Errno = Errno(libc::ENOLCK);
     pub const TOO_LARGE: Errno = Errno(libc::EFBIG);
-    /// The kernel answers such a request itself from then on and does not ask again.
-    pub const UNKNOWN_REQUEST: Errno = Errno(libc::ENOSYS);
 }
 
 impl From<ErrorKind> for Errno {
@@ -125,6 +123,6 @@ mod tests {
     #[test]
     fn no_number_means_that_the_kernel_should_stop_asking() {
         // ENOSYS would switch an operation off for the rest of the mount's life.
-        assert_ne!(Errno::from(ErrorKind::NotSupported), Errno::UNKNOWN_REQUEST);
+        assert_ne!(Errno::from(ErrorKind::NotSupported), Errno(libc::ENOSYS));
     }
 }
