@@ -63,23 +63,15 @@ impl Filesystem for Adapter {
 
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         let (who, parent, name) = (self.requester(request), self.inode(parent), name.to_owned());
-        let call = call!("lookup", request, parent);
+        let (call, fs) = (call!("lookup", request, parent), self.fs.clone());
         if name == "." {
-            return self.start(
-                call,
-                |fs| async move { Ok(fs.shown(fs.lookup_by_number(parent).await?).await) },
-                linked(self.fs.clone(), reply),
-            );
+            self.start_shown(call, move |fs| async move { fs.lookup_by_number(parent).await }, linked(fs, reply));
+        } else if name == ".." {
+            self.start_shown(call, move |fs| async move { fs.lookup_parent(parent).await }, linked(fs, reply));
+        } else {
+            let answer = entry(fs, parent, &name, reply);
+            self.start_shown(call, move |fs| async move { fs.lookup(who, parent, &name).await }, answer);
         }
-        if name == ".." {
-            return self.start(
-                call,
-                |fs| async move { Ok(fs.shown(fs.lookup_parent(parent).await?).await) },
-                linked(self.fs.clone(), reply),
-            );
-        }
-        let answer = entry(self.fs.clone(), parent, &name, reply);
-        self.start(call, |fs| async move { Ok(fs.shown(fs.lookup(who, parent, &name).await?).await) }, answer);
     }
 
     fn forget(&self, _: &Request, ino: INodeNo, lookups: u64) {
@@ -91,23 +83,15 @@ impl Filesystem for Adapter {
 
     fn getattr(&self, request: &Request, ino: INodeNo, fh: Option<FileHandle>, reply: ReplyAttr) {
         let (who, inode) = (self.requester(request), self.inode(ino));
-        let call = call!("getattr", request, inode);
-        self.start(
-            call,
-            |fs| async move { Ok(fs.shown(fs.getattr(who, inode, fh.map(handle_in)).await?).await) },
-            queried_attr(self.fs.clone(), reply),
-        );
+        let (call, answer) = (call!("getattr", request, inode), queried_attr(self.fs.clone(), reply));
+        self.start_shown(call, move |fs| async move { fs.getattr(who, inode, fh.map(handle_in)).await }, answer);
     }
 
     /// The kernel sends this instead of `getattr` if the caller asks for the birth time.
     fn statx(&self, request: &Request, ino: INodeNo, fh: Option<FileHandle>, _: StatxMask, reply: ReplyStatx) {
         let (who, inode) = (self.requester(request), self.inode(ino));
         let (call, answer) = (call!("getattr", request, inode), answer::statx(self.fs.clone(), reply));
-        self.start(
-            call,
-            |fs| async move { Ok(fs.shown(fs.getattr(who, inode, fh.map(handle_in)).await?).await) },
-            answer,
-        );
+        self.start_shown(call, move |fs| async move { fs.getattr(who, inode, fh.map(handle_in)).await }, answer);
     }
 
     fn setattr(
@@ -129,12 +113,8 @@ impl Filesystem for Adapter {
             mtime: changes.mtime.map(set_time),
             replication: None,
         };
-        let call = call!("setattr", request, inode);
-        self.start(
-            call,
-            |fs| async move { Ok(fs.shown(fs.setattr(who, inode, set, handle).await?).await) },
-            attr(self.fs.clone(), reply),
-        );
+        let (call, answer) = (call!("setattr", request, inode), attr(self.fs.clone(), reply));
+        self.start_shown(call, move |fs| async move { fs.setattr(who, inode, set, handle).await }, answer);
     }
 
     fn readlink(&self, request: &Request, ino: INodeNo, reply: ReplyData) {
@@ -159,25 +139,9 @@ impl Filesystem for Adapter {
         let (who, parent, name) = (self.requester(request), self.inode(parent), name.to_owned());
         let call = call!("mknod", request, parent);
         let answer = entry(self.fs.clone(), parent, &name, reply);
-        self.start(
-            call,
-            |fs| async move {
-                Ok(fs
-                    .shown(
-                        fs.make_node(
-                            who,
-                            parent,
-                            &name,
-                            (file_kind(kind), rdev),
-                            mode.bits().into(),
-                            umask.bits().into(),
-                        )
-                        .await?,
-                    )
-                    .await)
-            },
-            answer,
-        );
+        let (kind, mode, umask) = (file_kind(kind), mode.bits().into(), umask.bits().into());
+        let make = move |fs: Arc<Fs>| async move { fs.make_node(who, parent, &name, (kind, rdev), mode, umask).await };
+        self.start_shown(call, make, answer);
     }
 
     fn mkdir(
@@ -194,15 +158,9 @@ impl Filesystem for Adapter {
         let (who, parent, name) = (self.requester(request), self.inode(parent), name.to_owned());
         let call = call!("mkdir", request, parent);
         let answer = entry(self.fs.clone(), parent, &name, reply);
-        self.start(
-            call,
-            |fs| async move {
-                Ok(fs
-                    .shown(fs.make_directory(who, parent, &name, mode.bits().into(), umask.bits().into()).await?)
-                    .await)
-            },
-            answer,
-        );
+        let (mode, umask) = (mode.bits().into(), umask.bits().into());
+        let make = move |fs: Arc<Fs>| async move { fs.make_directory(who, parent, &name, mode, umask).await };
+        self.start_shown(call, make, answer);
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -255,11 +213,8 @@ impl Filesystem for Adapter {
         let (who, inode, parent, name) =
             (self.requester(request), self.inode(ino), self.inode(newparent), newname.to_owned());
         let call = Call { destination: Some(parent), ..call!("link", request, inode) };
-        self.start(
-            call,
-            |fs| async move { Ok(fs.shown(fs.link(who, inode, parent, &name).await?).await) },
-            linked(self.fs.clone(), reply),
-        );
+        let answer = linked(self.fs.clone(), reply);
+        self.start_shown(call, move |fs| async move { fs.link(who, inode, parent, &name).await }, answer);
     }
 
     fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, _kill_suid_gid: bool, reply: ReplyOpen) {

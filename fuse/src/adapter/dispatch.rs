@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use dashmap::DashMap;
-use dfs_proto::InodeId;
+use dfs_proto::{Attr, InodeId};
 use dfs_rpc::inline;
 use fuser::{INodeNo, Request, RequestId};
 use tokio::runtime::Handle;
@@ -132,5 +132,17 @@ impl Adapter {
         };
         // A locally known result is sent without waking another thread, which would take several times as long.
         inline::start(&self.runtime, Box::pin(call.traced(run)));
+    }
+
+    /// As `start`, for an operation that returns attributes. The answer gets them as [`Fs::shown`] presents them.
+    pub(super) fn start_shown<F>(
+        &self,
+        call: Call,
+        operation: impl FnOnce(Arc<Fs>) -> F + Send + 'static,
+        answer: impl FnOnce(Result<Attr, Errno>) + Send + 'static,
+    ) where
+        F: Future<Output = Result<Attr, Errno>> + Send + 'static,
+    {
+        self.start(call, |fs| async move { Ok(fs.shown(operation(fs.clone()).await?).await) }, answer);
     }
 }
