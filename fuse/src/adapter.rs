@@ -23,12 +23,13 @@ mod xattrs;
 
 use std::ffi::OsStr;
 use std::io;
+use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use dfs_proto::SetAttr;
-use dfs_proto::msg::meta::LockSpace;
+use dfs_proto::msg::meta::{LockSpace, NewNode};
 use fuser::{
     AccessFlags, CopyFileRangeFlags, FallocateFlags, FileHandle, FileType, Filesystem, INodeNo, IoctlFlags,
     KernelConfig, LockOwner, LockType, Mode, OpenFlags, Owner, PollEvents, PollNotifier, RenameFlags, ReplyAttr,
@@ -49,7 +50,7 @@ use answer::{
     queried_attr, sized,
 };
 use call::{Call, TRAFFIC, call};
-use convert::{file_kind, found_lock, handle_in, lock_request, set_time};
+use convert::{found_lock, handle_in, lock_request, new_node, set_time};
 pub use dispatch::Adapter;
 
 impl Filesystem for Adapter {
@@ -139,8 +140,8 @@ impl Filesystem for Adapter {
         let (who, parent, name) = (self.requester(request), self.inode(parent), name.to_owned());
         let call = call!("mknod", request, parent);
         let answer = entry(self.fs.clone(), parent, &name, reply);
-        let (kind, mode, umask) = (file_kind(kind), mode.bits().into(), umask.bits().into());
-        let make = move |fs: Arc<Fs>| async move { fs.make_node(who, parent, &name, (kind, rdev), mode, umask).await };
+        let (node, mode, umask) = (new_node(kind, rdev), mode.bits(), umask.bits());
+        let make = move |fs: Arc<Fs>| async move { fs.make(who, parent, &name, node?, mode, umask).await };
         self.start_shown(call, make, answer);
     }
 
@@ -158,9 +159,8 @@ impl Filesystem for Adapter {
         let (who, parent, name) = (self.requester(request), self.inode(parent), name.to_owned());
         let call = call!("mkdir", request, parent);
         let answer = entry(self.fs.clone(), parent, &name, reply);
-        let (mode, umask) = (mode.bits().into(), umask.bits().into());
-        let make = move |fs: Arc<Fs>| async move { fs.make_directory(who, parent, &name, mode, umask).await };
-        self.start_shown(call, make, answer);
+        let (node, mode, umask) = (NewNode::Directory, mode.bits(), umask.bits());
+        self.start_shown(call, move |fs| async move { fs.make(who, parent, &name, node, mode, umask).await }, answer);
     }
 
     fn unlink(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
@@ -186,10 +186,10 @@ impl Filesystem for Adapter {
         reply: ReplyEntry,
     ) {
         let (who, parent, name) = (self.requester(request), self.inode(parent), name.to_owned());
-        let target = target.as_os_str().to_owned();
+        let node = NewNode::Symlink(target.as_os_str().as_bytes().to_vec());
         let call = call!("symlink", request, parent);
         let answer = entry(self.fs.clone(), parent, &name, reply);
-        self.start(call, |fs| async move { fs.make_symlink(who, parent, &name, &target).await }, answer);
+        self.start(call, |fs| async move { fs.make(who, parent, &name, node, 0o777, 0).await }, answer);
     }
 
     fn rename(
@@ -244,8 +244,7 @@ impl Filesystem for Adapter {
         let answer = created(self.fs.clone(), parent, Some(name.clone()), reply);
         let call = call!("create", request, parent);
         let create = |fs: Arc<Fs>| async move {
-            let (attr, opened) =
-                fs.create(who, parent, &name, mode.bits().into(), umask.bits().into(), flags.0).await?;
+            let (attr, opened) = fs.create(who, parent, &name, mode.bits(), umask.bits(), flags.0).await?;
             Ok((fs.shown(attr).await, opened))
         };
         self.start(call, create, answer);
@@ -266,8 +265,7 @@ impl Filesystem for Adapter {
         let (who, parent) = (self.requester(request), self.inode(parent));
         let (call, answer) = (call!("create", request, parent), created(self.fs.clone(), parent, None, reply));
         let create = |fs: Arc<Fs>| async move {
-            let (attr, opened) =
-                fs.create_temporary(who, parent, mode.bits().into(), umask.bits().into(), flags.0).await?;
+            let (attr, opened) = fs.create_temporary(who, parent, mode.bits(), umask.bits(), flags.0).await?;
             Ok((fs.shown(attr).await, opened))
         };
         self.start(call, create, answer);

@@ -6,13 +6,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dfs_client::Space;
 use dfs_proto::limits::{FRAME_MAX, NAME_MAX};
-use dfs_proto::msg::meta::{self, LockClaim, LockMode, LockRange, LockSpace};
+use dfs_proto::msg::meta::{self, LockClaim, LockMode, LockRange, LockSpace, NewNode};
 use dfs_proto::{Attr, FileKind, InodeId, SetTime, Timestamp};
 use fuser::{
     FileAttr, FileHandle, FileType, Generation, INodeNo, LockOwner, LockType, ReplyLock, ReplyStatfs, TimeOrNow,
 };
 
 use crate::fs::directory::Listed;
+use crate::fs::errno::Errno;
 use crate::fs::handles::HandleId;
 use crate::fs::locks::LockRequest;
 
@@ -87,15 +88,15 @@ pub fn os_str(bytes: &[u8]) -> &OsStr {
     OsStr::from_bytes(bytes)
 }
 
-pub fn file_kind(kind: FileType) -> FileKind {
+/// What `mknod` creates. Fails with EINVAL for a type that has its own system call.
+pub fn new_node(kind: FileType, device: u32) -> Result<NewNode, Errno> {
     match kind {
-        FileType::RegularFile => FileKind::File,
-        FileType::Directory => FileKind::Directory,
-        FileType::Symlink => FileKind::Symlink,
-        FileType::NamedPipe => FileKind::Fifo,
-        FileType::Socket => FileKind::Socket,
-        FileType::CharDevice => FileKind::CharDevice,
-        FileType::BlockDevice => FileKind::BlockDevice,
+        FileType::RegularFile => Ok(NewNode::File),
+        FileType::NamedPipe => Ok(NewNode::Special(FileKind::Fifo, 0)),
+        FileType::Socket => Ok(NewNode::Special(FileKind::Socket, 0)),
+        FileType::CharDevice => Ok(NewNode::Special(FileKind::CharDevice, device)),
+        FileType::BlockDevice => Ok(NewNode::Special(FileKind::BlockDevice, device)),
+        FileType::Directory | FileType::Symlink => Err(Errno::INVALID),
     }
 }
 

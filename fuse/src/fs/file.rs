@@ -1,7 +1,6 @@
 //! Open files: reading, writing, and the guarantees of `flush` and `fsync`.
 
 use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -12,7 +11,7 @@ use dfs_client::api::temporary;
 use dfs_client::api::tokens::Use;
 use dfs_client::{Dfs, File, MakeOptions, NewFile, OpenMode};
 use dfs_proto::msg::meta::NewNode;
-use dfs_proto::{Attr, Caller, InodeId, Name};
+use dfs_proto::{Attr, Caller, InodeId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::OnceCell;
 
@@ -20,7 +19,7 @@ use super::Fs;
 use super::caller::Requester;
 use super::errno::Errno;
 use super::handles::{Handle, HandleId};
-use super::names::MODE_MASK;
+use super::names::parse;
 use super::open_inodes::OpenInodes;
 use super::payload::Payload;
 use super::recalled_pages::{PageLock, page_bytes, pages_around, pages_within};
@@ -107,13 +106,12 @@ impl Fs {
         who: Requester,
         parent: InodeId,
         name: &OsStr,
-        mode: u32,
-        umask: u32,
+        mode: u16,
+        umask: u16,
         flags: i32,
     ) -> Result<(Attr, Opened), Errno> {
-        let name = Name::new(name.as_bytes())?;
+        let name = parse(name)?;
         let exclusive = flags & libc::O_EXCL != 0;
-        let (mode, umask) = ((mode & MODE_MASK) as u16, (umask & MODE_MASK) as u16);
         let options = MakeOptions { exclusive, open: Some(open_mode(flags)?), replication: None, umask };
         let made = self.make_permitted(who, (parent, &name), NewNode::File, mode, options).await?;
         let file = match made.file {
@@ -135,11 +133,11 @@ impl Fs {
         &self,
         who: Requester,
         parent: InodeId,
-        mode: u32,
-        umask: u32,
+        mode: u16,
+        umask: u16,
         flags: i32,
     ) -> Result<(Attr, Opened), Errno> {
-        let new = NewFile { mode: (mode & MODE_MASK) as u16, umask: (umask & MODE_MASK) as u16, replication: None };
+        let new = NewFile { mode, umask, replication: None };
         let file = match temporary::create(&self.dfs, &who.caller(), parent, new, open_mode(flags)?).await {
             // Programs then create a named file, for which the kernel's decision counts.
             Err(error) if is_refusal(&error) && self.kernel_decides(who) => return Err(Errno::NOT_SUPPORTED),

@@ -16,9 +16,6 @@ use super::caller::Requester;
 use super::errno::Errno;
 use super::moves::Place;
 
-/// Permission bits with setuid, setgid and sticky.
-pub const MODE_MASK: u32 = 0o7777;
-
 /// How often in a row a symlink may be replaced between its look-up and the request for its target. Each replacement
 /// needs a replicated change, which takes longer than that request.
 const REPLACED_MAX: usize = 8;
@@ -118,59 +115,17 @@ impl Fs {
         Ok(target)
     }
 
-    /// `mode` includes the file type. `umask` applies unless the parent has a default ACL. Fails with EINVAL for a type
-    /// that has its own system call.
-    pub async fn make_node(
-        &self,
-        who: Requester,
-        parent: InodeId,
-        name: &OsStr,
-        (kind, device): (FileKind, u32),
-        mode: u32,
-        umask: u32,
-    ) -> Result<Attr, Errno> {
-        let node = match kind {
-            FileKind::File => NewNode::File,
-            FileKind::Fifo | FileKind::Socket => NewNode::Special(kind, 0),
-            FileKind::CharDevice | FileKind::BlockDevice => NewNode::Special(kind, device),
-            FileKind::Directory | FileKind::Symlink => return Err(Errno::INVALID),
-        };
-        self.make(who, parent, name, node, mode, umask).await
-    }
-
-    pub async fn make_directory(
-        &self,
-        who: Requester,
-        parent: InodeId,
-        name: &OsStr,
-        mode: u32,
-        umask: u32,
-    ) -> Result<Attr, Errno> {
-        self.make(who, parent, name, NewNode::Directory, mode, umask).await
-    }
-
-    pub async fn make_symlink(
-        &self,
-        who: Requester,
-        parent: InodeId,
-        name: &OsStr,
-        target: &OsStr,
-    ) -> Result<Attr, Errno> {
-        self.make(who, parent, name, NewNode::Symlink(target.as_bytes().to_vec()), 0o777, 0).await
-    }
-
-    async fn make(
+    /// Creates an inode under a new name. `umask` applies unless the parent has a default ACL.
+    pub async fn make(
         &self,
         who: Requester,
         parent: InodeId,
         name: &OsStr,
         node: NewNode,
-        mode: u32,
-        umask: u32,
+        mode: u16,
+        umask: u16,
     ) -> Result<Attr, Errno> {
-        let umask = (umask & MODE_MASK) as u16;
         let options = MakeOptions { exclusive: true, umask, ..MakeOptions::default() };
-        let mode = (mode & MODE_MASK) as u16;
         Ok(self.make_permitted(who, (parent, &parse(name)?), node, mode, options).await?.attr)
     }
 
