@@ -42,7 +42,6 @@ use crate::fs::Fs;
 use crate::fs::errno::Errno;
 use crate::fs::file::Place;
 use crate::fs::file_ranges::Start;
-use crate::fs::guard::Effect;
 use crate::fs::rates::Charge;
 use crate::fs::signals::Kind;
 use answer::{
@@ -222,7 +221,7 @@ impl Filesystem for Adapter {
         let answer = opened(self.fs.clone(), reply);
         let mut call = call!("open", request, inode);
         if flags.0 & libc::O_TRUNC == 0 {
-            (call.effect, call.kind) = (Effect::Reads, Kind::Query);
+            call.kind = Kind::Query;
         }
         self.start(call, |fs| async move { fs.open(who, inode, flags.0).await }, answer);
     }

@@ -8,9 +8,8 @@ use dfs_proto::InodeId;
 use dfs_rpc::trace::{self, TraceId};
 use tracing::{Instrument, Span};
 
-use crate::fs::admission::Gate;
+use crate::fs::caller::Requester;
 use crate::fs::errno::Errno;
-use crate::fs::guard::Effect;
 use crate::fs::rates::Charge;
 use crate::fs::signals::Kind;
 
@@ -29,16 +28,6 @@ pub static TRAFFIC: LazyLock<Traffic> = LazyLock::new(|| Traffic {
     written: counter("dfs_mount_written_bytes_total", "Bytes that the kernel wrote to the mount.", &[]),
 });
 
-/// A call that changes nothing does no harm if a worker that died has already executed it.
-pub fn effect_of(name: &str) -> Effect {
-    match name {
-        "getxattr" | "setlk" | "flush" | "release" | "releasedir" => Effect::Local,
-        "lookup" | "getattr" | "readlink" | "read" | "lseek" | "opendir" | "readdir" | "readdirplus" | "statfs"
-        | "access" | "listxattr" | "getlk" | "fsync" | "fsyncdir" | "syncfs" => Effect::Reads,
-        _ => Effect::Changes,
-    }
-}
-
 /// The adapter itself sets the kind of an open without truncation, and of a write-back.
 pub fn kind_of(name: &str) -> Kind {
     match name {
@@ -48,17 +37,14 @@ pub fn kind_of(name: &str) -> Kind {
         "setlk" => Kind::Lock,
         "flush" => Kind::Close,
         "release" | "releasedir" => Kind::Release,
-        _ if effect_of(name) == Effect::Reads => Kind::Query,
+        "lookup" | "getattr" | "readlink" | "lseek" | "opendir" | "readdir" | "readdirplus" | "statfs" | "access"
+        | "listxattr" | "getlk" => Kind::Query,
         _ => Kind::Change,
     }
 }
 
 /// Set in the ID of a request that the kernel has resent.
 const RESENT: u64 = 1 << 63;
-
-pub fn is_resent(request: &fuser::Request) -> bool {
-    request.request_id().0 & RESENT != 0
-}
 
 pub struct Call {
     pub operation: &'static Operation,
@@ -68,15 +54,10 @@ pub struct Call {
     /// The directory in which a rename or a link creates a name.
     pub destination: Option<InodeId>,
     pub span: Span,
-    pub gate: Gate,
-    pub effect: Effect,
     pub kind: Kind,
-    /// Before squashing.
-    pub uid: u32,
-    pub thread: u32,
+    /// The user and the thread, before squashing.
+    pub who: Requester,
     pub charge: Charge,
-    /// An earlier worker has read this request.
-    pub is_resent: bool,
 }
 
 /// A [`Call`] for a request about an inode. Further arguments become fields of its span.
@@ -85,19 +66,20 @@ macro_rules! call {
         let (id, inode) = (dfs_rpc::trace::TraceId::generate(), $inode.0);
         let span = tracing::debug_span!($name, request_id = %id, pid = $request.pid(), inode $(, $field)*);
         let operation = dfs_metrics::operation!($crate::adapter::call::OPERATIONS, $name);
-        let (effect, is_resent) = ($crate::adapter::call::effect_of($name), $crate::adapter::call::is_resent($request));
-        let gate = $crate::fs::admission::Gate::Others;
-        let (uid, charge) = ($request.uid().unwrap_or(u32::MAX), $crate::fs::rates::Charge::of($name));
-        let (thread, kind) = ($request.pid(), $crate::adapter::call::kind_of($name));
-        $crate::adapter::call::Call {
-            operation, id, request: $request.request_id(), inode, destination: None, span, gate, effect, kind, uid, thread,
-            charge, is_resent,
-        }
+        let who = $crate::fs::caller::Requester::new($request.uid().unwrap_or(u32::MAX), u32::MAX, $request.pid());
+        let (kind, charge) = ($crate::adapter::call::kind_of($name), $crate::fs::rates::Charge::of($name));
+        let request = $request.request_id();
+        $crate::adapter::call::Call { operation, id, request, inode, destination: None, span, kind, who, charge }
     }};
 }
 pub(super) use call;
 
 impl Call {
+    /// Whether an earlier worker has read this request.
+    pub fn is_resent(&self) -> bool {
+        self.request.0 & RESENT != 0
+    }
+
     /// Wraps `answer` so that it also records the call, as lasting from now.
     pub fn timed<T, A: FnOnce(Result<T, Errno>)>(&self, answer: A) -> impl FnOnce(Result<T, Errno>) + use<T, A> {
         let (operation, id, inode, began) = (self.operation, self.id, self.inode, Instant::now());

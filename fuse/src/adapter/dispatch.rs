@@ -13,10 +13,12 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::call::{Call, TRAFFIC};
 use super::session::Terms;
 use crate::fs::Fs;
+use crate::fs::admission::Gate;
 use crate::fs::caller::Requester;
 use crate::fs::errno::Errno;
 use crate::fs::guard::Effect;
 use crate::fs::interrupted::{Answer, Waiter};
+use crate::fs::signals::Kind;
 
 pub struct Adapter {
     pub(super) fs: Arc<Fs>,
@@ -83,8 +85,8 @@ impl Adapter {
     }
 
     pub(super) fn waiter(&self, call: &Call) -> Waiter {
-        let thread = Requester::new(call.uid, u32::MAX, call.thread).thread;
-        Waiter { thread, kind: call.kind, inode: self.inode(INodeNo(call.inode)), destination: call.destination }
+        let inode = self.inode(INodeNo(call.inode));
+        Waiter { thread: call.who.thread, kind: call.kind, inode, destination: call.destination }
     }
 
     /// Must be called before the request's handler returns.
@@ -115,10 +117,11 @@ impl Adapter {
         // Some of these futures take many KiB, and would be copied into each enclosing future.
         let operation = Box::pin(operation(self.fs.clone()));
         let waiter = self.waiter(&call);
-        let (gate, effect, inode, earlier) = (call.gate, call.effect, waiter.inode, fs.interrupted.before(waiter));
-        let is_in_doubt = call.is_resent && effect == Effect::Changes && self.follows_crash;
-        let (who, charge) =
-            (self.fs.options.squash.apply(Requester::new(call.uid, u32::MAX, call.thread)), call.charge);
+        let gate = if call.kind == Kind::Lock { Gate::Locks } else { Gate::Others };
+        let (effect, inode, earlier) = (Effect::of(call.kind), waiter.inode, fs.interrupted.before(waiter));
+        // A call that changes nothing does no harm if a worker that died has already executed it.
+        let is_in_doubt = call.is_resent() && effect == Effect::Changes && self.follows_crash;
+        let (who, charge) = (self.fs.options.squash.apply(call.who), call.charge);
         let unseen = (waiter.thread == 0 && waiter.kind.has_caller()).then(|| self.await_interrupt(call.request));
         let run = async move {
             let answer = Answer::new(answer);

@@ -7,10 +7,9 @@ use fuser::{FileHandle, INodeNo, ReplyEmpty, Request};
 
 use super::Adapter;
 use super::answer::empty;
-use super::call::{Call, call};
+use super::call::call;
 use super::convert::handle_in;
 use crate::fs::Fs;
-use crate::fs::admission::Gate;
 use crate::fs::interrupted::{Answer, cancelling};
 use crate::fs::locks::LockRequest;
 
@@ -25,7 +24,7 @@ impl Adapter {
         reply: ReplyEmpty,
     ) {
         let (who, handle) = (self.requester(request), handle_in(fh));
-        let call = Call { gate: Gate::Locks, ..call!("setlk", request, ino) };
+        let call = call!("setlk", request, ino);
         let waiter = self.waiter(&call);
         if !sleep {
             let lock = move |fs: Arc<Fs>| async move {

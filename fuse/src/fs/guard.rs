@@ -8,6 +8,7 @@ use dfs_proto::InodeId;
 
 use super::Fs;
 use super::errno::Errno;
+use super::signals::Kind;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Effect {
@@ -15,6 +16,16 @@ pub enum Effect {
     Reads,
     /// It frees something or may not need the cluster, so it runs even without a valid certificate.
     Local,
+}
+
+impl Effect {
+    pub fn of(kind: Kind) -> Effect {
+        match kind {
+            Kind::Change | Kind::WriteBack => Effect::Changes,
+            Kind::Query | Kind::Read | Kind::Sync => Effect::Reads,
+            Kind::GetXattr | Kind::Lock | Kind::Close | Kind::Release => Effect::Local,
+        }
+    }
 }
 
 impl Fs {
