@@ -19,7 +19,6 @@ pub mod kernel;
 mod locks;
 pub mod probe;
 pub mod session;
-mod xattrs;
 
 use std::ffi::OsStr;
 use std::io;
@@ -544,7 +543,7 @@ impl Filesystem for Adapter {
     fn getxattr(&self, request: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let (who, inode, name) = (self.requester(request), self.inode(ino), name.to_owned());
         let call = call!("getxattr", request, inode);
-        self.start(call, |fs| async move { xattrs::value(&fs, who, inode, &name).await }, sized(reply, size));
+        self.start(call, |fs| async move { fs.get_xattr(who, inode, &name).await }, sized(reply, size));
     }
 
     fn listxattr(&self, request: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {

@@ -133,11 +133,6 @@ impl Fs {
         }
     }
 
-    /// Empty unless the mount has lost changes.
-    pub fn loss_summary(&self) -> String {
-        dfs_client::api::losses::loss_summary(&self.dfs).unwrap_or_default()
-    }
-
     /// The result of a sync of `inode`. A lost change of that inode takes precedence.
     pub fn end_sync(&self, inode: InodeId, synced: Result<(), errno::Errno>) -> Result<(), errno::Errno> {
         dfs_client::api::losses::take_sync_error(&self.dfs, inode)?;
@@ -147,25 +142,5 @@ impl Fs {
     /// Whether the mount has a running call, an open file, a delegation or a pending change.
     pub fn is_in_use(&self) -> bool {
         self.admission.is_running() || dfs_client::api::activity::holds_anything(&self.dfs)
-    }
-
-    /// The value of `CLEAN_ATTRIBUTE`. The kernel may have dirty pages of a file that is open for writing.
-    pub async fn clean_flag(&self) -> Vec<u8> {
-        if self.open_inodes.has_writers() || dfs_client::api::activity::has_pending(&self.dfs) {
-            return Vec::new();
-        }
-        // The machine may be switched off right after the unmount.
-        dfs_client::api::activity::report_idle(&self.dfs).await;
-        b"1".to_vec()
-    }
-
-    /// The value of `OPTIONS_ATTRIBUTE`.
-    pub async fn options_attribute(&self) -> Result<Vec<u8>, errno::Errno> {
-        self.sync_flag.refresh();
-        Ok(self.options.attribute_value(self.dfs.scope().await?.read_only))
-    }
-
-    pub fn cache_status(&self) -> Vec<u8> {
-        dfs_client::api::disk_cache::Status::encoded(&self.dfs)
     }
 }

@@ -5,6 +5,8 @@ use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
 use dfs_client::api::kernel_cache::only_permissions;
+use dfs_client::api::{activity, disk_cache, losses};
+use dfs_client::discovery::ORIGIN_XATTR;
 use dfs_client::files::record;
 use dfs_client::is_secret_xattr;
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, XattrKinds, XattrMode, XattrName, XattrValue};
@@ -12,12 +14,38 @@ use dfs_proto::{Attr, Caller, ErrorKind, InodeId, XattrKinds, XattrMode, XattrNa
 use super::Fs;
 use super::caller::Requester;
 use super::errno::Errno;
+use super::guard::Effect;
 use super::rights::{is_refusal, owner_of};
+use crate::losses::{CLEAN_ATTRIBUTE, LOSSES_ATTRIBUTE};
+use crate::options::OPTIONS_ATTRIBUTE;
 
 impl Fs {
+    /// The value of a virtual attribute, through which commands query the mount, or else that of the stored one.
+    pub async fn get_xattr(&self, who: Requester, inode: InodeId, name: &OsStr) -> Result<Vec<u8>, Errno> {
+        match name.to_str() {
+            Some(ORIGIN_XATTR) => Ok(self.options.origin.clone()),
+            Some(LOSSES_ATTRIBUTE) => Ok(losses::loss_summary(&self.dfs).unwrap_or_default().into_bytes()),
+            Some(disk_cache::STATUS_XATTR) => Ok(disk_cache::Status::encoded(&self.dfs)),
+            // The kernel may have dirty pages of a file that is open for writing.
+            Some(CLEAN_ATTRIBUTE) if self.open_inodes.has_writers() || activity::has_pending(&self.dfs) => {
+                Ok(Vec::new())
+            }
+            Some(CLEAN_ATTRIBUTE) => {
+                // The machine may be switched off right after the unmount.
+                activity::report_idle(&self.dfs).await;
+                Ok(b"1".to_vec())
+            }
+            Some(OPTIONS_ATTRIBUTE) => {
+                self.sync_flag.refresh();
+                Ok(self.options.attribute_value(self.dfs.scope().await?.read_only))
+            }
+            _ => Ok(self.guarded(Effect::Reads, inode, self.stored_xattr(who, inode, name)).await?.into()),
+        }
+    }
+
     /// The kernel asks for ACLs at each permission check and for the capability before it writes, and `ls -l` asks for
     /// the security label. The inode's cached attributes nearly always show that the attribute is absent.
-    pub async fn get_xattr(&self, who: Requester, inode: InodeId, name: &OsStr) -> Result<XattrValue, Errno> {
+    async fn stored_xattr(&self, who: Requester, inode: InodeId, name: &OsStr) -> Result<XattrValue, Errno> {
         let name = XattrName::new(name.as_bytes())?;
         require_namespace(&name)?;
         if !self.kinds(inode).await?.contains(name.kind()) {
