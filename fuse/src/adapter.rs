@@ -12,7 +12,7 @@ mod answer;
 pub mod attach;
 mod call;
 mod capabilities;
-mod convert;
+pub mod convert;
 pub mod device;
 mod dispatch;
 pub mod kernel;

@@ -7,7 +7,7 @@ use std::ffi::OsStr;
 use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use fuser::{
     Config, Errno, FileAttr, FileHandle, FileType, Filesystem, Generation, INodeNo, LockOwner, OpenFlags, ReplyAttr,
@@ -16,6 +16,8 @@ use fuser::{
 use rustix::fs::{Mode, OFlags, fstat, openat};
 use rustix::mount::{FsMountFlags, FsOpenFlags, MountAttrFlags, fsconfig_create, fsconfig_set_string, fsmount, fsopen};
 use rustix::process::{getegid, geteuid};
+
+use crate::adapter::convert::bare_attr;
 
 /// Whether a short read is known to lower the kernel's size always. Blocks.
 pub fn short_reads_lower_size() -> bool {
@@ -58,24 +60,9 @@ fn mount() -> io::Result<OwnedFd> {
 struct Truncated;
 
 fn attr(ino: INodeNo) -> FileAttr {
-    let time = SystemTime::UNIX_EPOCH;
-    FileAttr {
-        ino,
-        size: 2,
-        blocks: 0,
-        atime: time,
-        mtime: time,
-        ctime: time,
-        crtime: time,
-        kind: if ino == INodeNo::ROOT { FileType::Directory } else { FileType::RegularFile },
-        perm: 0o500,
-        nlink: 1,
-        uid: geteuid().as_raw(),
-        gid: getegid().as_raw(),
-        rdev: 0,
-        blksize: 0,
-        flags: 0,
-    }
+    let kind = if ino == INodeNo::ROOT { FileType::Directory } else { FileType::RegularFile };
+    let (uid, gid) = (geteuid().as_raw(), getegid().as_raw());
+    FileAttr { size: 2, perm: 0o500, uid, gid, blksize: 0, ..bare_attr(ino, kind) }
 }
 
 impl Filesystem for Truncated {

@@ -204,7 +204,9 @@ pub fn directory_plus(
     or_error(reply, move |mut reply, entries: Vec<Listed>| {
         for entry in entries {
             let name = convert::os_str(&entry.name);
-            let attr = convert::listed_attr(&entry);
+            // `.` and `..` come without attributes, and the kernel uses none of them.
+            let bare = || convert::bare_attr(node(entry.inode), file_type(entry.kind));
+            let attr = entry.attr.as_ref().map_or_else(bare, file_attr);
             // The name and the attributes share one TTL.
             let ttl = entry
                 .attr

@@ -12,7 +12,6 @@ use fuser::{
     FileAttr, FileHandle, FileType, Generation, INodeNo, LockOwner, LockType, ReplyLock, ReplyStatfs, TimeOrNow,
 };
 
-use crate::fs::directory::Listed;
 use crate::fs::errno::Errno;
 use crate::fs::handles::HandleId;
 use crate::fs::locks::LockRequest;
@@ -143,27 +142,24 @@ pub fn stable_number(attr: &Attr) -> Option<INodeNo> {
     Some(INodeNo((digest >> 2) | (1 << 62)))
 }
 
-/// `.` and `..` come without attributes, and the kernel uses none of them.
-pub fn listed_attr(entry: &Listed) -> FileAttr {
-    match &entry.attr {
-        Some(attr) => file_attr(attr),
-        None => FileAttr {
-            ino: node(entry.inode),
-            size: 0,
-            blocks: 0,
-            atime: UNIX_EPOCH,
-            mtime: UNIX_EPOCH,
-            ctime: UNIX_EPOCH,
-            crtime: UNIX_EPOCH,
-            kind: file_type(entry.kind),
-            perm: 0,
-            nlink: 1,
-            uid: 0,
-            gid: 0,
-            rdev: 0,
-            blksize: FRAME_MAX,
-            flags: 0,
-        },
+/// The attributes of an inode of which only the number and the type matter.
+pub fn bare_attr(ino: INodeNo, kind: FileType) -> FileAttr {
+    FileAttr {
+        ino,
+        size: 0,
+        blocks: 0,
+        atime: UNIX_EPOCH,
+        mtime: UNIX_EPOCH,
+        ctime: UNIX_EPOCH,
+        crtime: UNIX_EPOCH,
+        kind,
+        perm: 0,
+        nlink: 1,
+        uid: 0,
+        gid: 0,
+        rdev: 0,
+        blksize: FRAME_MAX,
+        flags: 0,
     }
 }
 
