@@ -75,7 +75,8 @@ pub struct Fs {
     pub known: Arc<KnownInodes>,
     handles: Handles,
     open_inodes: Arc<OpenInodes>,
-    drop_pages: OnceLock<DropPages>,
+    /// Set when the session starts. No pages are dropped before that.
+    pub drop_pages: OnceLock<DropPages>,
     pub page_locks: Arc<PageLocks>,
     pub write_backs: write_backs::WriteBacks,
     pub sizes: sizes::Sizes,
@@ -104,26 +105,22 @@ impl Fs {
         generation: u64,
         ledger: Arc<Ledger>,
     ) -> Fs {
-        let open_inodes = Arc::new(OpenInodes::default());
-        let admission = Admission::new(deadline);
-        let (handles, locks, targets) =
-            (Handles::new(generation, ledger.clone()), Locks::new(ledger), Targets::default());
         Fs {
             dfs,
             root: top::Top::new(root),
             lacks_root,
             known: Arc::default(),
-            handles,
-            open_inodes,
+            handles: Handles::new(generation, ledger.clone()),
+            open_inodes: Arc::default(),
             drop_pages: OnceLock::new(),
             page_locks: Arc::default(),
             write_backs: Default::default(),
             sizes: Default::default(),
             can_map_direct: OnceLock::new(),
-            locks,
+            locks: Locks::new(ledger),
             moves: Moves::new(),
-            targets,
-            admission,
+            targets: Targets::default(),
+            admission: Admission::new(deadline),
             payloads: Payloads::new(dfs_metrics::memory_limit(), options.recovery_directory.clone()),
             options,
             calls: Arc::default(),

@@ -2,6 +2,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::ops::Range;
+use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -186,7 +187,7 @@ pub fn write(
 pub fn directory(reply: ReplyDirectory) -> impl FnOnce(Result<Vec<Listed>, Errno>) {
     or_error(reply, |mut reply, entries: Vec<Listed>| {
         for entry in entries {
-            let name = convert::os_str(&entry.name);
+            let name = OsStr::from_bytes(&entry.name);
             if reply.add(node(entry.inode), entry.position, file_type(entry.kind), name) {
                 break;
             }
@@ -203,7 +204,7 @@ pub fn directory_plus(
 ) -> impl FnOnce(Result<Vec<Listed>, Errno>) {
     or_error(reply, move |mut reply, entries: Vec<Listed>| {
         for entry in entries {
-            let name = convert::os_str(&entry.name);
+            let name = OsStr::from_bytes(&entry.name);
             // `.` and `..` come without attributes, and the kernel uses none of them.
             let bare = || convert::bare_attr(node(entry.inode), file_type(entry.kind));
             let attr = entry.attr.as_ref().map_or_else(bare, file_attr);

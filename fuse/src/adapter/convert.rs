@@ -1,7 +1,5 @@
 //! Conversions between the types of fuser and those of dfs.
 
-use std::ffi::OsStr;
-use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dfs_client::Space;
@@ -81,10 +79,6 @@ pub fn found_lock(reply: ReplyLock, found: Option<LockClaim>) {
             reply.locked(claim.range.first, claim.range.last.min(LOCK_END), kind, claim.process);
         }
     }
-}
-
-pub fn os_str(bytes: &[u8]) -> &OsStr {
-    OsStr::from_bytes(bytes)
 }
 
 /// What `mknod` creates. Fails with EINVAL for a type that has its own system call.

@@ -110,7 +110,7 @@ impl Connection {
     pub fn serve(self) -> io::Result<()> {
         let Connection { undo, session, fs, .. } = self;
         let (notifier, reads) = (session.notifier(), fs.page_locks.clone());
-        fs.set_drop_pages(Arc::new(move |inode, range| {
+        let _ = fs.drop_pages.set(Arc::new(move |inode, range| {
             reads.overtake(inode);
             let (offset, len) = range.map_or((0, 0), |range| (range.start as i64, (range.end - range.start) as i64));
             // ENOENT means that the kernel does not know the inode, so it has nothing to invalidate.

@@ -193,10 +193,7 @@ impl Fs {
     }
 
     pub async fn access(&self, who: Requester, inode: InodeId, mask: u8) -> Result<(), Errno> {
-        match self.dfs.access(&who.caller(), inode, mask).await {
-            Err(error) => Err(self.in_directory(inode, error)),
-            Ok(()) => Ok(()),
-        }
+        self.dfs.access(&who.caller(), inode, mask).await.map_err(|error| self.in_directory(inode, error))
     }
 
     /// The kernel does not announce an unmount. umount(8) calls either the mount's helper or `statfs` on its top directory,

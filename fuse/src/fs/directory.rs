@@ -33,7 +33,7 @@ const ANSWER_ENTRIES: usize = 256;
 /// An open directory. It keeps the last fetched page, in case the kernel did not take all of it, and prefetches the
 /// next.
 pub struct OpenDirectory {
-    inode: InodeId,
+    pub inode: InodeId,
     page: Mutex<Option<Arc<Page>>>,
     ahead: Mutex<Option<Ahead>>,
 }
@@ -72,10 +72,6 @@ impl OpenDirectory {
     async fn fetched_ahead(&self, caller: &Caller, after: u64, attrs: bool) -> Option<Page> {
         let mut ahead = self.ahead.lock().take().filter(|ahead| ahead.is(caller, after, attrs))?;
         (&mut ahead.fetch).await.ok()?.ok()
-    }
-
-    pub fn inode(&self) -> InodeId {
-        self.inode
     }
 }
 

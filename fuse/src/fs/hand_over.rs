@@ -63,7 +63,7 @@ impl Fs {
         let client = restart::save(&self.dfs).await?;
         let save = |handle: Handle| match handle {
             Handle::File(file) => SavedHandle::File(file.save()),
-            Handle::Directory(directory) => SavedHandle::Directory(directory.inode()),
+            Handle::Directory(directory) => SavedHandle::Directory(directory.inode),
             Handle::Broken(broken) => SavedHandle::Broken(broken),
         };
         let handles = self.handles.all().into_iter().map(|(id, handle)| (id, save(handle))).collect();

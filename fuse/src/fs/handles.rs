@@ -69,7 +69,7 @@ impl Handles {
     pub fn insert_as(&self, id: HandleId, handle: Handle) {
         let record = match &handle {
             Handle::File(file) => file.record(id),
-            Handle::Directory(directory) => Record::Directory(id, directory.inode()),
+            Handle::Directory(directory) => Record::Directory(id, directory.inode),
             Handle::Broken(broken) => Record::Broken(id, *broken),
         };
         if let Handle::Broken(broken) = handle {
@@ -125,10 +125,7 @@ impl Handles {
     }
 
     pub fn require_intact(&self, id: HandleId) -> Result<(), Errno> {
-        match self.table.get(&id).as_deref() {
-            Some((Handle::Broken(broken), _)) => Err(broken.errno),
-            _ => Ok(()),
-        }
+        self.broken(id).map_or(Ok(()), |broken| Err(broken.errno))
     }
 
     /// Whether a program may still rely on a lock on this file that was lost in a crash.
@@ -164,7 +161,7 @@ mod tests {
         let second = handles.insert(directory(6));
         assert_ne!(first, HandleId(0));
         assert_ne!(first, second);
-        assert_eq!(handles.directory(second).unwrap().inode(), InodeId(6));
+        assert_eq!(handles.directory(second).unwrap().inode, InodeId(6));
 
         assert!(handles.remove(first).is_some());
         assert!(handles.remove(first).is_none());

@@ -99,11 +99,6 @@ impl Fills {
 }
 
 impl Fs {
-    /// Called once, when the session starts. No pages are dropped before that.
-    pub fn set_drop_pages(&self, drop_pages: DropPages) {
-        let _ = self.drop_pages.set(drop_pages);
-    }
-
     pub(super) async fn drop_pages(&self, inode: InodeId) {
         let Some(mark) = self.open_inodes.fills(inode, |fills| fills.mark()) else {
             return self.invalidate(inode, None).await;
