@@ -17,7 +17,7 @@ use crate::extras::Extras;
 use crate::network::Network;
 use crate::parallelism::parallelism;
 use crate::same_host::SameHostRoute;
-use crate::stream::{RecvStream, SendStream, counted_in};
+use crate::stream::{Halves, RecvStream, SendStream};
 use crate::tls::Tls;
 use crate::trust::Trust;
 use crate::{certificate, memory, node_keys, quic, route};
@@ -365,16 +365,11 @@ impl Connection {
         if self.is_retired() {
             self.close();
         }
-        match &self.line {
-            Line::Quic(line) => {
-                let (send, recv) = line.open_bi().await?;
-                Ok(counted_in(&self.users, SendStream::quic(send).limited_to(self.release), RecvStream::quic(recv)))
-            }
-            Line::Memory(line) => {
-                let (send, recv) = line.open().await?;
-                Ok(counted_in(&self.users, SendStream::memory(send), RecvStream::memory(recv)))
-            }
-        }
+        let halves = match &self.line {
+            Line::Quic(line) => Halves::quic(line.open_bi().await?),
+            Line::Memory(line) => Halves::memory(line.open().await?),
+        };
+        Ok(halves.into_stream(self.release, Some(&self.users)))
     }
 
     /// As `open`, on this connection and its extra connections in turn.
@@ -389,16 +384,11 @@ impl Connection {
 
     /// The next stream that the peer opens.
     pub(crate) async fn accept(&self) -> Result<(SendStream, RecvStream), RpcError> {
-        match &self.line {
-            Line::Quic(line) => {
-                let (send, recv) = line.accept_bi().await?;
-                Ok((SendStream::quic(send).limited_to(self.release), RecvStream::quic(recv)))
-            }
-            Line::Memory(line) => {
-                let (send, recv) = line.accept().await?;
-                Ok((SendStream::memory(send), RecvStream::memory(recv)))
-            }
-        }
+        let halves = match &self.line {
+            Line::Quic(line) => Halves::quic(line.accept_bi().await?),
+            Line::Memory(line) => Halves::memory(line.accept().await?),
+        };
+        Ok(halves.into_stream(self.release, None))
     }
 
     /// `None` on a network in memory.

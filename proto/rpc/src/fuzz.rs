@@ -5,8 +5,9 @@ use std::net::SocketAddr;
 use std::os::unix::net::UnixStream;
 
 use dfs_proto::codec;
+use dfs_proto::release::Release;
 
-use crate::stream::RecvStream;
+use crate::stream::{Halves, RecvStream};
 use crate::udp::fragment::{self, HEADER_LEN, PACKET_MAX, Reassembly};
 use crate::{runs, unix};
 
@@ -50,8 +51,9 @@ pub fn framing(input: &[u8]) {
     receiver.set_nonblocking(true).expect("a non-blocking socket");
     let received = RUNTIME.with(|runtime| {
         runtime.block_on(async {
-            let (_send, recv) = runs::halves(unix::split(receiver.into()).expect("a registered socket"), None);
-            receive(RecvStream::socket(recv)).await
+            let halves = runs::halves(unix::split(receiver.into()).expect("a registered socket"), None);
+            let (_send, recv) = Halves::socket(halves).into_stream(Release::Current, None);
+            receive(recv).await
         })
     });
     assert_eq!(received, model(input));

@@ -11,6 +11,7 @@ use std::os::unix::net;
 
 use dfs_proto::codec;
 use dfs_proto::limits::CONTROL_FRAME_MAX;
+use dfs_proto::release::Release;
 use rustix::net::sockopt::{set_socket_send_buffer_size, set_socket_send_buffer_size_force};
 use rustix::net::{
     AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, ReturnFlags, SendAncillaryBuffer,
@@ -24,7 +25,7 @@ use tokio::net::UnixListener;
 use crate::endpoint::Connection;
 use crate::error::{RpcError, lost};
 use crate::runs;
-use crate::stream::{RecvStream, SendStream, framed};
+use crate::stream::{Halves, RecvStream, SendStream, framed};
 use crate::unix;
 
 /// The socket's buffer size. With the kernel's default, the writer and the reader would alternate five times per MiB.
@@ -131,12 +132,15 @@ impl LocalStream {
     /// Converts this into a stream like those of a connection. The stream keeps `connection` alive and fails when that
     /// ends, which detects a silent peer.
     pub fn into_halves_beside(self, connection: &Connection) -> (SendStream, RecvStream) {
+        self.into_socket_halves(connection).into_stream(Release::Current, None)
+    }
+
+    pub(crate) fn into_socket_halves(self, connection: &Connection) -> Halves {
         // A process that may not exceed the system's limit gets that limit. A smaller buffer is only slower.
         if set_socket_send_buffer_size_force(&self.write, SOCKET_BUFFER).is_err() {
             _ = set_socket_send_buffer_size(&self.write, SOCKET_BUFFER);
         }
-        let (send, recv) = runs::halves((self.read, self.write), Some(connection.clone()));
-        (SendStream::socket(send), RecvStream::socket(recv))
+        Halves::socket(runs::halves((self.read, self.write), Some(connection.clone())))
     }
 
     /// Receives the byte that carries a file.

@@ -280,8 +280,8 @@ mod tests {
     }
 
     fn split_whole(stream: UnixStream) -> (SendStream, RecvStream) {
-        let (send, recv) = halves(unix::split(stream.into()).unwrap(), None);
-        (SendStream::socket(send), RecvStream::socket(recv))
+        let halves = crate::stream::Halves::socket(halves(unix::split(stream.into()).unwrap(), None));
+        halves.into_stream(dfs_proto::release::Release::Current, None)
     }
 
     fn noise(len: usize) -> Bytes {

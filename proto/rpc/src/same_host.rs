@@ -46,9 +46,9 @@ impl Connection {
     /// fails when this connection is closed.
     pub async fn open_bulk(&self) -> Result<(SendStream, RecvStream), RpcError> {
         if self.is_local()
-            && let Some((send, recv)) = self.open_same_host().await
+            && let Some(stream) = self.open_same_host().await
         {
-            return Ok((send.limited_to(self.release()), recv));
+            return Ok(stream);
         }
         self.open_spread().await
     }
@@ -60,7 +60,7 @@ impl Connection {
         }
         let late = || RpcError::Timeout(ENTER_DEADLINE.as_millis());
         match tokio::time::timeout(ENTER_DEADLINE, self.enter_stream()).await.unwrap_or_else(|_| Err(late())) {
-            Ok(stream) => Some(stream.into_halves_beside(self)),
+            Ok(stream) => Some(stream.into_socket_halves(self).into_stream(self.release(), None)),
             Err(error) => {
                 debug!(peer = %self.peer(), %error, "cannot connect through the local socket");
                 *self.same_host().shut_until.lock() = Some(now + SHUT);

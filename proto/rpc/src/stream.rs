@@ -41,10 +41,27 @@ fn framed_with<T: Serialize>(value: &T, id: Option<TraceId>) -> Result<Bytes, Rp
     Ok(Bytes::from(framed))
 }
 
-/// Makes both halves of a stream hold a clone of `users`.
-pub(crate) fn counted_in(users: &Arc<()>, mut send: SendStream, mut recv: RecvStream) -> (SendStream, RecvStream) {
-    (send._user, recv._user) = (Some(users.clone()), Some(users.clone()));
-    (send, recv)
+/// Both halves of a stream, as its transport has opened them.
+pub(crate) struct Halves(Sending, Receiving);
+
+impl Halves {
+    pub fn quic((send, recv): (quinn::SendStream, quinn::RecvStream)) -> Halves {
+        Halves(Sending::Quic(send), Receiving::Quic(recv))
+    }
+
+    pub fn socket((send, recv): (runs::SendStream, runs::RecvStream)) -> Halves {
+        Halves(Sending::Socket(send), Receiving::Socket(recv))
+    }
+
+    pub fn memory((send, recv): (memory::SendStream, memory::RecvStream)) -> Halves {
+        Halves(Sending::Memory(send), Receiving::Memory(recv))
+    }
+
+    /// The stream sends only the messages of `release`. Both of its halves hold a clone of `users`.
+    pub fn into_stream(self, release: Release, users: Option<&Arc<()>>) -> (SendStream, RecvStream) {
+        let Halves(send, recv) = self;
+        (SendStream { inner: send, release, _user: users.cloned() }, RecvStream { inner: recv, _user: users.cloned() })
+    }
 }
 
 /// The sending half. Dropping it without `finish` also ends the stream gracefully.
@@ -62,25 +79,9 @@ enum Sending {
 }
 
 impl SendStream {
-    pub(crate) fn quic(inner: quinn::SendStream) -> SendStream {
-        SendStream { inner: Sending::Quic(inner), release: Release::Current, _user: None }
-    }
-
-    pub(crate) fn socket(inner: runs::SendStream) -> SendStream {
-        SendStream { inner: Sending::Socket(inner), release: Release::Current, _user: None }
-    }
-
     /// Whether the stream uses the same-host transport.
     pub fn is_same_host(&self) -> bool {
         matches!(self.inner, Sending::Socket(_))
-    }
-
-    pub(crate) fn memory(inner: memory::SendStream) -> SendStream {
-        SendStream { inner: Sending::Memory(inner), release: Release::Current, _user: None }
-    }
-
-    pub(crate) fn limited_to(self, release: Release) -> SendStream {
-        SendStream { release, ..self }
     }
 
     /// Fails with `NotSupported` if the peer runs the previous release and could not decode the message.
@@ -183,18 +184,6 @@ enum Receiving {
 }
 
 impl RecvStream {
-    pub(crate) fn quic(inner: quinn::RecvStream) -> RecvStream {
-        RecvStream { inner: Receiving::Quic(inner), _user: None }
-    }
-
-    pub(crate) fn socket(inner: runs::RecvStream) -> RecvStream {
-        RecvStream { inner: Receiving::Socket(inner), _user: None }
-    }
-
-    pub(crate) fn memory(inner: memory::RecvStream) -> RecvStream {
-        RecvStream { inner: Receiving::Memory(inner), _user: None }
-    }
-
     /// Receives a control message of at most `limits::CONTROL_FRAME_MAX` bytes.
     pub async fn recv<T: DeserializeOwned>(&mut self) -> Result<T, RpcError> {
         self.recv_optional().await?.ok_or_else(|| RpcError::Closed("the stream ended before a message arrived".into()))
@@ -307,21 +296,14 @@ impl RecvStream {
             return Ok(bytes);
         }
         let mut bytes = BytesMut::with_capacity(len);
-        self.read_onto(&mut bytes, len).await?;
-        Ok(bytes.freeze())
-    }
-
-    /// Appends the next `len` bytes to `target`. After an error, `target` may have some of them.
-    async fn read_onto(&mut self, target: &mut BytesMut, len: usize) -> Result<(), RpcError> {
-        let end = target.len() + len;
-        while target.len() < end {
-            let missing = end - target.len();
+        while bytes.len() < len {
+            let missing = len - bytes.len();
             let read = match &mut self.inner {
-                Receiving::Quic(stream) => stream.read_buf(&mut target.limit(missing)).await.map_err(lost)?,
-                Receiving::Socket(stream) => stream.read_into(target, missing).await?,
+                Receiving::Quic(stream) => stream.read_buf(&mut (&mut bytes).limit(missing)).await.map_err(lost)?,
+                Receiving::Socket(stream) => stream.read_into(&mut bytes, missing).await?,
                 Receiving::Memory(stream) => {
                     let piece = stream.read(missing).await?.unwrap_or_default();
-                    target.extend_from_slice(&piece);
+                    bytes.extend_from_slice(&piece);
                     piece.len()
                 }
             };
@@ -329,7 +311,7 @@ impl RecvStream {
                 return Err(RpcError::Closed("the stream ended unexpectedly".into()));
             }
         }
-        Ok(())
+        Ok(bytes.freeze())
     }
 
     /// Tells the peer to stop sending.
