@@ -143,55 +143,39 @@ impl LocalStream {
         Halves::socket(runs::halves((self.read, self.write), Some(connection.clone())))
     }
 
-    /// Receives the byte that carries a file.
+    /// Receives the byte that carries a file. Do not call it for an untrusted peer on a shared thread: a file system that
+    /// the peer controls can block the close of a descriptor.
     pub async fn recv_file(&mut self) -> Result<OwnedFd, RpcError> {
-        self.recv_files().await?.only()
-    }
-
-    /// Receives all descriptors that came with one byte, which should be exactly one. If the peer is untrusted, do not
-    /// drop them on a shared thread: a file system that the peer controls can block the close.
-    pub(crate) async fn recv_files(&mut self) -> Result<Files, RpcError> {
         let receive = || {
             let mut byte = [0];
             let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
             let mut ancillary = RecvAncillaryBuffer::new(&mut space);
             let flags = RecvFlags::CMSG_CLOEXEC;
             let received = recvmsg(&self.read, &mut [IoSliceMut::new(&mut byte)], &mut ancillary, flags)?;
-            let mut files = Files { arrived: Vec::new(), some_lost: received.flags.contains(ReturnFlags::CTRUNC) };
+            let mut files = Vec::new();
             for message in ancillary.drain() {
                 if let RecvAncillaryMessage::ScmRights(more) = message {
-                    files.arrived.extend(more);
+                    files.extend(more);
                 }
             }
-            Ok((received.bytes, files))
+            Ok((received.bytes, received.flags, files))
         };
-        loop {
+        let (len, flags, files) = loop {
             self.read.readable().await.map_err(lost)?;
             match self.read.try_io(receive) {
-                Ok((0, _)) => {
-                    return Err(RpcError::Closed("the stream ended before the file descriptor arrived".into()));
-                }
-                Ok((_, files)) => return Ok(files),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
-                Err(error) => return Err(lost(error)),
+                received => break received.map_err(lost)?,
             }
+        };
+        if len == 0 {
+            return Err(RpcError::Closed("the stream ended before the file descriptor arrived".into()));
         }
-    }
-}
-
-pub(crate) struct Files {
-    arrived: Vec<OwnedFd>,
-    /// Some descriptors were dropped, for example because none was free or the peer sent too many.
-    some_lost: bool,
-}
-
-impl Files {
-    pub(crate) fn only(self) -> Result<OwnedFd, RpcError> {
-        let unlike = |arrived: usize| RpcError::Malformed(format!("expected one file descriptor, received {arrived}"));
-        if self.some_lost {
+        // The kernel drops descriptors if none is free, or if the peer has sent too many.
+        if flags.contains(ReturnFlags::CTRUNC) {
             return Err(RpcError::Malformed("expected one file descriptor, but some could not be received".into()));
         }
-        let [file] = <[OwnedFd; 1]>::try_from(self.arrived).map_err(|files| unlike(files.len()))?;
+        let [file] = <[OwnedFd; 1]>::try_from(files)
+            .map_err(|files| RpcError::Malformed(format!("expected one file descriptor, received {}", files.len())))?;
         Ok(file)
     }
 }
