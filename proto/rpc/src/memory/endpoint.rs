@@ -123,10 +123,7 @@ impl Endpoint {
         }
         let (answer, answered) = oneshot::channel();
         let incoming = Incoming { addr: bound.addr, plane: target.plane, tls: bound.tls.clone(), answer };
-        let offered = match &*listener.queue.lock() {
-            Some(queue) => queue.try_send(incoming).is_ok(),
-            None => false,
-        };
+        let offered = listener.queue.lock().as_ref().is_some_and(|queue| queue.try_send(incoming).is_ok());
         drop(listener);
         if !offered {
             return Err("the server refused to accept a new connection".into());
@@ -174,18 +171,13 @@ impl Endpoint {
     }
 
     pub fn close(&self) {
-        self.0.close();
-    }
-}
-
-impl Bound {
-    fn close(&self) {
-        self.closed.store(true, Ordering::Relaxed);
-        if let Some(listener) = &self.listener {
-            listener.queue.lock().take();
-            self.fabric.unlisten(self.addr, listener);
+        let bound = &self.0;
+        bound.closed.store(true, Ordering::Relaxed);
+        self.refuse_new();
+        if let Some(listener) = &bound.listener {
+            bound.fabric.unlisten(bound.addr, listener);
         }
-        let connections = std::mem::take(&mut *self.connections.lock());
+        let connections = std::mem::take(&mut *bound.connections.lock());
         for connection in connections.iter().filter_map(Weak::upgrade) {
             connection.close("closing");
         }

@@ -31,12 +31,13 @@ pub struct Fabric(Arc<Inner>);
 
 struct Inner {
     state: Mutex<State>,
+    dice: Mutex<StdRng>,
     /// Counts the cuts and repairs of links.
     changes: watch::Sender<u64>,
 }
 
+#[derive(Default)]
 struct State {
-    dice: StdRng,
     listeners: HashMap<SocketAddr, Weak<Listener>>,
     /// The cut links, as source and destination.
     cut: HashSet<(IpAddr, IpAddr)>,
@@ -123,20 +124,8 @@ impl Simulated {
 impl Fabric {
     /// A network whose random delays are determined by `seed`.
     pub fn new(seed: u64) -> Fabric {
-        let state = State {
-            dice: StdRng::seed_from_u64(seed),
-            listeners: HashMap::new(),
-            cut: HashSet::new(),
-            delays: HashMap::new(),
-            interfaces: HashMap::new(),
-            messages: HashMap::new(),
-            data_handshakes: HashMap::new(),
-            firewalls: HashMap::new(),
-            last_port: 40_000,
-            disabled_guards: Vec::new(),
-            simulated: Simulated::default(),
-        };
-        Fabric(Arc::new(Inner { state: Mutex::new(state), changes: watch::Sender::new(0) }))
+        let state = Mutex::new(State { last_port: 40_000, ..State::default() });
+        Fabric(Arc::new(Inner { state, dice: Mutex::new(StdRng::seed_from_u64(seed)), changes: watch::Sender::new(0) }))
     }
 
     /// The network as seen from the machine with this address.
@@ -216,9 +205,12 @@ impl Fabric {
 
     /// How long the next packet takes.
     pub(super) fn draw_delay(&self, from: IpAddr, to: IpAddr) -> Duration {
-        let mut state = self.0.state.lock();
-        let range = state.delays.get(&(from, to)).cloned().unwrap_or(DELAY);
-        state.draw(range)
+        let range = self.0.state.lock().delays.get(&(from, to)).cloned().unwrap_or(DELAY);
+        self.draw(range)
+    }
+
+    fn draw(&self, range: Range<Duration>) -> Duration {
+        if range.is_empty() { range.start } else { self.0.dice.lock().random_range(range) }
     }
 
     /// Waits until a packet from `from` can reach `to`: at once, or some time after the link is restored.
@@ -229,8 +221,7 @@ impl Fabric {
                 return;
             }
             if !self.is_cut(from, to) {
-                let pause = self.0.state.lock().draw(AGAIN);
-                tokio::time::sleep(pause).await;
+                tokio::time::sleep(self.draw(AGAIN)).await;
             }
         }
     }
@@ -284,12 +275,6 @@ impl Fabric {
             .lock()
             .firewalls
             .insert(machine, Firewall { exempt: [exempt, &[machine]].concat(), dialled: HashSet::new() });
-    }
-}
-
-impl State {
-    fn draw(&mut self, range: Range<Duration>) -> Duration {
-        if range.is_empty() { range.start } else { self.dice.random_range(range) }
     }
 }
 

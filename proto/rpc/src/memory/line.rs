@@ -7,14 +7,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, MissedTickBehavior, sleep_until};
 use tokio_util::sync::CancellationToken;
 
 use super::fabric::Fabric;
-use super::stream::{Pipe, RecvStream, SendStream};
+use super::stream::{Frame, Pipe, RecvStream, SendStream};
 use crate::error::RpcError;
 use crate::transport::STREAMS_MAX;
 
@@ -55,7 +54,7 @@ struct End {
 }
 
 /// A stream that the peer has opened: its two directions, and its slot in the peer's limit on streams.
-struct Opened {
+pub(super) struct Opened {
     to_us: Arc<Pipe>,
     from_us: Arc<Pipe>,
     place: Arc<OwnedSemaphorePermit>,
@@ -63,17 +62,8 @@ struct Opened {
 
 /// A message from one side to the other.
 pub(super) enum Packet {
-    Opened {
-        to_peer: Arc<Pipe>,
-        from_peer: Arc<Pipe>,
-        place: OwnedSemaphorePermit,
-    },
-    Data(Arc<Pipe>, Bytes),
-    Finish(Arc<Pipe>),
-    Reset(Arc<Pipe>),
-    Stop(Arc<Pipe>),
-    /// The receiver allows this many more bytes.
-    Credit(Arc<Pipe>, usize),
+    Opened(Opened),
+    Stream(Arc<Pipe>, Frame),
     Close(String),
 }
 
@@ -99,7 +89,8 @@ impl Connection {
             place = place => place.map_err(|_| end.lost())?,
         };
         let (to_peer, from_peer) = (Arc::new(Pipe::default()), Arc::new(Pipe::default()));
-        self.0.send(Packet::Opened { to_peer: to_peer.clone(), from_peer: from_peer.clone(), place });
+        let opened = Opened { to_us: to_peer.clone(), from_us: from_peer.clone(), place: Arc::new(place) };
+        self.0.send(Packet::Opened(opened));
         Ok((SendStream::new(self.0.clone(), to_peer, None), RecvStream::new(self.0.clone(), from_peer, None)))
     }
 
@@ -227,11 +218,13 @@ impl Line {
     fn send(&self, side: usize, packet: Packet) {
         let (from, to) = (self.addrs[side].ip(), self.addrs[1 - side].ip());
         let delay = self.fabric.draw_delay(from, to);
-        if matches!(packet, Packet::Data(..)) {
+        if matches!(packet, Packet::Stream(_, Frame::Data(_))) {
             self.fabric.count_message(from, to);
         }
         let sent = match &packet {
-            Packet::Data(_, bytes) if bytes.len() >= QUEUED_MIN => self.fabric.transmit(from, to, bytes.len()),
+            Packet::Stream(_, Frame::Data(bytes)) if bytes.len() >= QUEUED_MIN => {
+                self.fabric.transmit(from, to, bytes.len())
+            }
             _ => Instant::now(),
         };
         // This fails only if both sides, and with them the carrying task, have ended.
@@ -249,15 +242,11 @@ impl Line {
         }
         end.hear();
         match packet {
-            Packet::Opened { to_peer, from_peer, place } => {
-                end.opened.lock().push_back(Opened { to_us: to_peer, from_us: from_peer, place: Arc::new(place) });
+            Packet::Opened(opened) => {
+                end.opened.lock().push_back(opened);
                 end.more_opened.notify_one();
             }
-            Packet::Data(pipe, bytes) => pipe.data_arrived(bytes),
-            Packet::Finish(pipe) => pipe.finish_arrived(),
-            Packet::Reset(pipe) => pipe.reset_arrived(),
-            Packet::Stop(pipe) => pipe.stop_arrived(),
-            Packet::Credit(pipe, bytes) => pipe.credit_arrived(bytes),
+            Packet::Stream(pipe, frame) => pipe.receive(frame),
             Packet::Close(reason) => end.close(&format!("closed by peer: {reason}")),
         }
     }

@@ -11,19 +11,22 @@ use super::line::{Handle, Packet};
 use crate::error::RpcError;
 use crate::transport::STREAM_WINDOW;
 
+const WINDOW: usize = STREAM_WINDOW as usize;
 /// The receiver grants credit after it has read this many bytes. A packet for each read would be too expensive.
-const CREDIT: usize = STREAM_WINDOW as usize / 8;
+const CREDIT: usize = WINDOW / 8;
 
 /// The state of both ends of one direction of a stream.
+#[derive(Default)]
 pub(super) struct Pipe {
     state: Mutex<State>,
     changed: Notify,
 }
 
+#[derive(Default)]
 struct State {
     // At the sender.
-    /// Bytes that may still be sent.
-    room: usize,
+    /// The bytes that were sent and not yet credited, at most [`WINDOW`].
+    unconfirmed: usize,
     /// The receiver wants no more.
     stopped: bool,
     /// Finished or reset: nothing more may be sent.
@@ -45,56 +48,35 @@ enum Ending {
     Reset,
 }
 
-impl Default for Pipe {
-    fn default() -> Pipe {
-        let state = State {
-            room: STREAM_WINDOW as usize,
-            stopped: false,
-            over: false,
-            all_arrived: false,
-            arrived: VecDeque::new(),
-            ending: None,
-            read: 0,
-            read_to_end: false,
-        };
-        Pipe { state: Mutex::new(state), changed: Notify::new() }
-    }
+/// What one end of a [`Pipe`] tells the other.
+pub(super) enum Frame {
+    Data(Bytes),
+    Finish,
+    /// Discards the unread bytes.
+    Reset,
+    Stop,
+    /// The receiver allows this many more bytes.
+    Credit(usize),
 }
 
 impl Pipe {
-    pub fn data_arrived(&self, bytes: Bytes) {
-        self.change(|state| {
-            if state.ending.is_none() && !state.read_to_end {
-                state.arrived.push_back(bytes);
+    pub fn receive(&self, frame: Frame) {
+        let mut state = self.state.lock();
+        match frame {
+            Frame::Data(bytes) if state.ending.is_none() && !state.read_to_end => state.arrived.push_back(bytes),
+            Frame::Data(_) => {}
+            Frame::Finish => {
+                state.ending.get_or_insert(Ending::Finished);
+                state.all_arrived = true;
             }
-        });
-    }
-
-    pub fn finish_arrived(&self) {
-        self.change(|state| {
-            state.ending.get_or_insert(Ending::Finished);
-            state.all_arrived = true;
-        });
-    }
-
-    /// A reset discards the unread bytes.
-    pub fn reset_arrived(&self) {
-        self.change(|state| {
-            state.arrived.clear();
-            state.ending = Some(Ending::Reset);
-        });
-    }
-
-    pub fn stop_arrived(&self) {
-        self.change(|state| state.stopped = true);
-    }
-
-    pub fn credit_arrived(&self, bytes: usize) {
-        self.change(|state| state.room += bytes);
-    }
-
-    fn change(&self, change: impl FnOnce(&mut State)) {
-        change(&mut self.state.lock());
+            Frame::Reset => {
+                state.arrived.clear();
+                state.ending = Some(Ending::Reset);
+            }
+            Frame::Stop => state.stopped = true,
+            Frame::Credit(bytes) => state.unconfirmed -= bytes,
+        }
+        drop(state);
         self.changed.notify_waiters();
     }
 
@@ -139,15 +121,15 @@ impl SendStream {
             let room = self.pipe.when(&self.line, |state| match state {
                 _ if state.over => Some(Err("the stream is finished")),
                 _ if state.stopped => Some(Err("the peer has stopped reading")),
-                _ if state.room == 0 => None,
+                _ if state.unconfirmed == WINDOW => None,
                 _ => {
-                    let now = len.min(state.room);
-                    state.room -= now;
+                    let now = len.min(WINDOW - state.unconfirmed);
+                    state.unconfirmed += now;
                     Some(Ok(now))
                 }
             });
             match room.await {
-                Some(Ok(now)) => self.line.send(Packet::Data(self.pipe.clone(), bytes.split_to(now))),
+                Some(Ok(now)) => self.line.send(Packet::Stream(self.pipe.clone(), Frame::Data(bytes.split_to(now)))),
                 Some(Err(why)) => return Err(RpcError::Closed(why.into())),
                 None => return Err(self.line.lost()),
             }
@@ -157,7 +139,7 @@ impl SendStream {
 
     pub fn finish(&mut self) {
         if !std::mem::replace(&mut self.pipe.state.lock().over, true) {
-            self.line.send(Packet::Finish(self.pipe.clone()));
+            self.line.send(Packet::Stream(self.pipe.clone(), Frame::Finish));
         }
     }
 
@@ -171,7 +153,7 @@ impl SendStream {
         // This also applies after a finish, whose bytes may still be in flight.
         if !state.all_arrived {
             state.over = true;
-            self.line.send(Packet::Reset(self.pipe.clone()));
+            self.line.send(Packet::Stream(self.pipe.clone(), Frame::Reset));
         }
     }
 }
@@ -216,7 +198,7 @@ impl RecvStream {
         match next.await {
             Some(Ok(Some((bytes, credit)))) => {
                 if credit > 0 {
-                    self.line.send(Packet::Credit(self.pipe.clone(), credit));
+                    self.line.send(Packet::Stream(self.pipe.clone(), Frame::Credit(credit)));
                 }
                 Ok(Some(bytes))
             }
@@ -231,7 +213,7 @@ impl RecvStream {
         if !state.read_to_end {
             state.read_to_end = true;
             state.arrived.clear();
-            self.line.send(Packet::Stop(self.pipe.clone()));
+            self.line.send(Packet::Stream(self.pipe.clone(), Frame::Stop));
         }
     }
 }
