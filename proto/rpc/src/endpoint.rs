@@ -239,12 +239,12 @@ pub struct Connection {
     peer: PeerIdentity,
     plane: Plane,
     release: Release,
-    same_host: Arc<SameHostRoute>,
+    pub(crate) same_host: Arc<SameHostRoute>,
     handshake: Arc<Handshake>,
     /// Each clone holds it, and so does each stream that this side has opened.
     users: Arc<()>,
     /// Only a pool's connections to datanodes have them, and only if its endpoint has several sockets.
-    extras: Option<Arc<Extras>>,
+    pub(crate) extras: Option<Arc<Extras>>,
 }
 
 /// The certificates that both sides have presented.
@@ -273,17 +273,14 @@ impl Line {
 
 impl Connection {
     fn new(line: Line, peer: PeerIdentity, plane: Plane, tls: &Tls, own_issuer: u32) -> Connection {
-        let (release, validity) = match &line {
-            Line::Quic(line) => (
-                quic::protocol(line).map_or(Release::Previous, |(_, release)| release),
-                certificate::validity_of(&quic::peer_chain(line)),
-            ),
+        let (release, validity, peer_certified_ms) = match &line {
+            Line::Quic(line) => {
+                let release = quic::protocol(line).map_or(Release::Previous, |(_, release)| release);
+                let chain = quic::peer_chain(line);
+                (release, certificate::validity_of(&chain), chain.first().map_or(0, node_keys::time_in))
+            }
             // The network in memory checks certificates only in the handshake.
-            Line::Memory(_) => (Release::Current, Validity { issuer: u32::MAX, expires: None }),
-        };
-        let peer_certified_ms = match &line {
-            Line::Quic(line) => quic::peer_chain(line).first().map_or(0, |cert| node_keys::time_in(cert)),
-            Line::Memory(_) => u64::MAX,
+            Line::Memory(_) => (Release::Current, Validity { issuer: u32::MAX, expires: None }, u64::MAX),
         };
         let handshake = Arc::new(Handshake { peer: validity, peer_certified_ms, own_issuer, trust: tls.trust.clone() });
         Connection {
@@ -296,10 +293,6 @@ impl Connection {
             users: Arc::default(),
             extras: None,
         }
-    }
-
-    pub(crate) fn with_extras(self, extras: Extras) -> Connection {
-        Connection { extras: Some(Arc::new(extras)), ..self }
     }
 
     pub(crate) fn extras(&self) -> Option<&Arc<Extras>> {
@@ -324,10 +317,6 @@ impl Connection {
         Arc::ptr_eq(&self.handshake, &other.handshake)
     }
 
-    pub(crate) fn has_expired(&self) -> bool {
-        certificate::has_passed(self.handshake.peer.expires)
-    }
-
     /// Whether the peer's authority has been retired, or its key disabled, since the handshake.
     pub(crate) fn is_retired(&self) -> bool {
         self.handshake.trust.has_retired(self.handshake.peer.issuer) || self.is_disabled()
@@ -341,10 +330,6 @@ impl Connection {
     /// Whether it has another clone, or a stream that this side has opened on it or on an extra connection.
     pub(crate) fn is_in_use(&self) -> bool {
         Arc::strong_count(&self.users) > 1 || self.extras().is_some_and(|extras| extras.is_in_use())
-    }
-
-    pub(crate) fn same_host(&self) -> &SameHostRoute {
-        &self.same_host
     }
 
     pub fn peer(&self) -> PeerIdentity {
@@ -449,6 +434,6 @@ impl Connection {
 
     /// Whether the peer's certificate has not expired since the handshake, and its authority has not been retired.
     pub fn is_trusted(&self) -> bool {
-        !self.has_expired() && !self.is_retired()
+        !certificate::has_passed(self.handshake.peer.expires) && !self.is_retired()
     }
 }

@@ -118,7 +118,14 @@ impl Pool {
             return Ok(connection);
         }
         self.require_unrevoked(target)?;
-        let connection = self.add_extras(self.endpoint.connect_from(0, target).await?, target);
+        let mut connection = self.endpoint.connect(target).await?;
+        if let Some(addr) = connection.remote_address()
+            && target.plane == Plane::Data
+            && self.endpoint.sockets() > 1
+        {
+            let extras = Extras::new(self.endpoint.clone(), Target { addr, ..*target }, self.turns.clone());
+            connection.extras = Some(Arc::new(extras));
+        }
         let replaced = std::mem::replace(&mut *slot.kept.lock(), Kept::new(connection.clone()));
         // A revocation would no longer find the extra connections of a connection that has failed.
         if let Some(extras) = replaced.connection.as_ref().filter(|old| old.is_closed()).and_then(Connection::extras) {
@@ -127,14 +134,6 @@ impl Pool {
         // A revocation during the handshake has found no connection to close.
         self.require_unrevoked(target).inspect_err(|_| connection.close())?;
         Ok(connection)
-    }
-
-    fn add_extras(&self, connection: Connection, target: &Target) -> Connection {
-        match connection.remote_address() {
-            Some(addr) if target.plane == Plane::Data && self.endpoint.sockets() > 1 => connection
-                .with_extras(Extras::new(self.endpoint.clone(), Target { addr, ..*target }, self.turns.clone())),
-            _ => connection,
-        }
     }
 
     /// Drops the connection to a target that does not answer, so that the next `get` reconnects.

@@ -21,7 +21,7 @@ use tokio::runtime::Handle;
 use crate::address;
 use crate::endpoint::{HANDSHAKE_DEADLINE, INCOMING_MAX, Target};
 use crate::error::RpcError;
-use crate::tls::{Tls, identity_of};
+use crate::tls::{Tls, identity_of, unusable};
 use crate::transport::{bind_several, client_transport, server_transport};
 use crate::udp::QuicRuntime;
 use crate::udp::fragment::PACKET_MAX;
@@ -47,7 +47,8 @@ pub(crate) struct Endpoint {
     farewell: Duration,
     /// For an endpoint that accepts connections: the configuration that all attempts share, and the planes.
     server: Option<Arc<(quinn::ServerConfig, Vec<Plane>)>>,
-    clients: Arc<[(Plane, Arc<QuicClientConfig>)]>,
+    /// For every plane.
+    clients: Arc<HashMap<Plane, Arc<QuicClientConfig>>>,
 }
 
 /// The sockets that only dial. Each is opened on first use, so a host without IPv6 never asks for such a socket.
@@ -70,17 +71,14 @@ impl Endpoint {
         let bound = open(addr, if planes.is_empty() { 1 } else { sockets }, &secret, server.as_ref(), planes)?;
         let opened = Mutex::new(Some(Opened::new()));
         let diallers = Arc::new(Diallers { secret, runtime: Handle::current(), opened });
-        let clients = Plane::ALL
-            .into_iter()
-            .map(|plane| {
-                let crypto =
-                    QuicClientConfig::try_from(tls.client_config(plane)?).map_err(|e| RpcError::Tls(e.to_string()))?;
-                Ok((plane, Arc::new(crypto)))
-            })
-            .collect::<Result<_, RpcError>>()?;
+        let mut clients = HashMap::new();
+        for plane in Plane::ALL {
+            let crypto = QuicClientConfig::try_from(tls.client_config(plane)?).map_err(unusable)?;
+            clients.insert(plane, Arc::new(crypto));
+        }
         let farewell = if planes.is_empty() { FAREWELL_OF_DIALLERS } else { FAREWELL };
         let server = server.map(|config| Arc::new((config, planes.to_vec())));
-        Ok(Endpoint { bound: bound.into(), diallers, sockets, farewell, server, clients })
+        Ok(Endpoint { bound: bound.into(), diallers, sockets, farewell, server, clients: Arc::new(clients) })
     }
 
     pub fn sockets(&self) -> usize {
@@ -138,12 +136,7 @@ impl Endpoint {
     ) -> Result<quinn::Connection, RpcError> {
         target.addr.set_ip(target.addr.ip().to_canonical());
         let unreachable = |reason: String| RpcError::Unreachable { addr: target.addr, reason };
-        let crypto = self
-            .clients
-            .iter()
-            .find_map(|(plane, crypto)| (*plane == target.plane).then(|| crypto.clone()))
-            .ok_or_else(|| unreachable("unknown protocol".into()))?;
-        let mut config = quinn::ClientConfig::new(crypto);
+        let mut config = quinn::ClientConfig::new(self.clients[&target.plane].clone());
         config.transport_config(client_transport(target.plane, target.addr.ip()));
         let connecting = self
             .dialler(socket, target.addr.ip())
@@ -235,7 +228,7 @@ fn open(
     let id_key: u64 = key("connection id")[..8].iter().fold(0, |key, byte| (key << 8) | u64::from(*byte));
     // The QUIC bit distinguishes packets from fragments, so peers must not randomize it.
     config.grease_quic_bit(false);
-    config.max_udp_payload_size(PACKET_MAX).map_err(|e| RpcError::Tls(e.to_string()))?;
+    config.max_udp_payload_size(PACKET_MAX).map_err(unusable)?;
     let (links, mut endpoints) = (SharedPort::links(id_key, sockets), Vec::new());
     for (socket, udp) in udp.into_iter().enumerate() {
         config.cid_generator(move || Box::new(SocketIds { key: id_key, socket, sockets }));
@@ -247,7 +240,7 @@ fn open(
 
 /// The configuration of each of `sockets` sockets, which share the limits.
 fn server_config(tls: &Tls, planes: &[Plane], sockets: usize) -> Result<quinn::ServerConfig, RpcError> {
-    let crypto = QuicServerConfig::try_from(tls.server_config(planes)?).map_err(|e| RpcError::Tls(e.to_string()))?;
+    let crypto = QuicServerConfig::try_from(tls.server_config(planes)?).map_err(unusable)?;
     let mut server = quinn::ServerConfig::with_crypto(Arc::new(crypto));
     // A NAT can give a client another port at any time. QUIC validates the new path before it sends much there.
     server

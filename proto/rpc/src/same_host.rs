@@ -55,7 +55,7 @@ impl Connection {
 
     async fn open_same_host(&self) -> Option<(SendStream, RecvStream)> {
         let now = Moment::now();
-        if self.same_host().shut_until.lock().is_some_and(|until| now < until) {
+        if self.same_host.shut_until.lock().is_some_and(|until| now < until) {
             return None;
         }
         let late = || RpcError::Timeout(ENTER_DEADLINE.as_millis());
@@ -63,7 +63,7 @@ impl Connection {
             Ok(stream) => Some(stream.into_socket_halves(self).into_stream(self.release(), None)),
             Err(error) => {
                 debug!(peer = %self.peer(), %error, "cannot connect through the local socket");
-                *self.same_host().shut_until.lock() = Some(now + SHUT);
+                *self.same_host.shut_until.lock() = Some(now + SHUT);
                 None
             }
         }

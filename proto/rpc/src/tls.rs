@@ -190,6 +190,6 @@ pub fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(provider)
 }
 
-fn unusable(error: rustls::Error) -> RpcError {
+pub(crate) fn unusable(error: impl std::fmt::Display) -> RpcError {
     RpcError::Tls(error.to_string())
 }
