@@ -170,11 +170,13 @@ pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<SocketA
     parse(&String::deserialize(deserializer)?, system_resolver).map_err(D::Error::custom)
 }
 
+/// An address that [`deserialize`] reads, for use inside an option or a list.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(transparent)]
+pub(crate) struct Address(#[serde(deserialize_with = "deserialize")] pub SocketAddr);
+
 /// As [`deserialize`], for an optional key.
 pub fn deserialize_optional<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<SocketAddr>, D::Error> {
-    #[derive(Deserialize)]
-    #[serde(transparent)]
-    struct Address(#[serde(deserialize_with = "deserialize")] SocketAddr);
     Ok(Option::<Address>::deserialize(deserializer)?.map(|address| address.0))
 }
 

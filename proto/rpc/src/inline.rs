@@ -14,7 +14,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::{Handle, Id, RuntimeFlavor};
 use tokio::sync::oneshot;
 
@@ -162,10 +162,7 @@ impl Task {
             drop(state);
             owner.into_iter().for_each(Waker::wake);
         } else if state.phase == (Phase::Running { is_woken: true }) {
-            state.phase = Phase::Queued;
-            let may_stay = state.bulk_polls == 0;
-            drop(state);
-            self.resume(may_stay);
+            self.resume(state);
         } else {
             state.phase = Phase::Idle;
         }
@@ -184,7 +181,10 @@ impl Task {
     }
 
     /// Adds the task to this thread's batch if possible, and otherwise schedules it.
-    fn resume(self: &Arc<Task>, may_stay: bool) {
+    fn resume(self: &Arc<Task>, mut state: MutexGuard<'_, State>) {
+        state.phase = Phase::Queued;
+        let may_stay = state.bulk_polls == 0;
+        drop(state);
         let join = |batch: &mut Batch| {
             let fits = may_stay && batch.runtime == self.runtime.id() && batch.queue.len() < QUEUED_MAX;
             fits.then(|| batch.queue.push_back(self.clone()))
@@ -214,12 +214,7 @@ impl Wake for Task {
     fn wake_by_ref(self: &Arc<Task>) {
         let mut state = self.state.lock();
         match state.phase {
-            Phase::Idle => {
-                state.phase = Phase::Queued;
-                let may_stay = state.bulk_polls == 0;
-                drop(state);
-                self.resume(may_stay);
-            }
+            Phase::Idle => self.resume(state),
             Phase::Running { .. } => state.phase = Phase::Running { is_woken: true },
             Phase::Queued | Phase::Scheduled | Phase::Ended => {}
         }

@@ -11,17 +11,14 @@ use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use crate::address::{self, Address};
 use crate::error::RpcError;
-use crate::{address, route};
+use crate::route;
 
 /// The key `also_advertise` of a node's configuration file.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(transparent)]
 pub struct OtherAddresses(Vec<Address>);
-
-#[derive(Clone, Debug, Deserialize)]
-#[serde(transparent)]
-struct Address(#[serde(deserialize_with = "address::deserialize")] SocketAddr);
 
 type Known = HashMap<(ClusterId, NodeId), Vec<SocketAddr>>;
 

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -66,8 +66,7 @@ pub fn route_mtu(peer: IpAddr) -> Option<u32> {
 
 /// Whether the machine at `addr` reports that no process has this UDP port (ICMP port unreachable). Silence proves nothing.
 pub async fn is_port_closed(addr: SocketAddr, patience: Duration) -> io::Result<bool> {
-    let any = if addr.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = tokio::net::UdpSocket::bind((any, 0)).await?;
+    let socket = tokio::net::UdpSocket::bind((route::wildcard_for(addr.ip()), 0)).await?;
     // Only a connected socket receives the error.
     socket.connect(addr).await?;
     let exchange = async {

@@ -5,7 +5,7 @@
 
 use std::collections::HashMap;
 use std::future::poll_fn;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -18,7 +18,6 @@ use quinn::{EndpointConfig, VarInt};
 use rustls_pki_types::CertificateDer;
 use tokio::runtime::Handle;
 
-use crate::address;
 use crate::endpoint::{HANDSHAKE_DEADLINE, INCOMING_MAX, Target};
 use crate::error::RpcError;
 use crate::tls::{Tls, identity_of, unusable};
@@ -26,6 +25,7 @@ use crate::transport::{bind_several, client_transport, server_transport};
 use crate::udp::QuicRuntime;
 use crate::udp::fragment::PACKET_MAX;
 use crate::udp::shared_port::{SharedPort, SocketIds};
+use crate::{address, route};
 
 /// The bytes buffered for handshakes that wait to be accepted. This bounds the memory that unauthenticated peers can
 /// use.
@@ -108,11 +108,7 @@ impl Endpoint {
     fn dialler(&self, socket: usize, peer: IpAddr) -> Result<quinn::Endpoint, RpcError> {
         let mut addr = self.local_addr()?;
         if addr.is_ipv4() != peer.is_ipv4() {
-            addr.set_ip(if peer.is_ipv4() {
-                IpAddr::from(Ipv4Addr::UNSPECIFIED)
-            } else {
-                Ipv6Addr::UNSPECIFIED.into()
-            });
+            addr.set_ip(route::wildcard_for(peer));
         } else if socket == 0 {
             return Ok(self.bound[0].clone());
         }

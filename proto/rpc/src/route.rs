@@ -33,12 +33,13 @@ pub(crate) fn mtu(ip: IpAddr) -> io::Result<u32> {
     Ok(if ip.is_ipv4() { ip_mtu(&socket)? } else { ipv6_mtu(&socket)? })
 }
 
+/// The wildcard address of the same family.
+pub(crate) fn wildcard_for(ip: IpAddr) -> IpAddr {
+    if ip.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }
+}
+
 fn aimed_at(ip: IpAddr) -> io::Result<UdpSocket> {
-    let any = match ip {
-        IpAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
-        IpAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
-    };
-    let socket = UdpSocket::bind((any, 0))?;
+    let socket = UdpSocket::bind((wildcard_for(ip), 0))?;
     socket.connect((ip, 1))?;
     Ok(socket)
 }
