@@ -22,7 +22,6 @@ pub mod file_lock;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 pub mod hedges;
-mod https;
 pub mod inline;
 mod local;
 pub mod memory;
@@ -64,7 +63,6 @@ pub use call::{ask, call, call_large, call_namenode, unpack};
 pub use data_dir::{DataDir, DataDirError};
 pub use endpoint::{Connection, Endpoint, Target};
 pub use error::RpcError;
-pub use https::https_config;
 pub use local::{LocalListener, LocalStream};
 pub use memory::{Fabric, Host};
 pub use moment::{Moment, since_1970};
@@ -73,7 +71,7 @@ pub use outage::{Outage, OutageReport};
 pub use pool::Pool;
 pub use serve::{Handler, serve};
 pub use stream::{RecvStream, SendStream, framed};
-pub use tls::{Tls, TlsFiles, provider as crypto_provider};
+pub use tls::{Tls, TlsFiles, https_config, provider as crypto_provider};
 pub use udp::fragment::PACKET_MAX;
 pub use virtual_time::{OtherThread, VirtualTime};
 

@@ -4,7 +4,7 @@
 
 mod updates;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use dfs_proto::release::Release;
@@ -14,7 +14,7 @@ use rustls::client::Resumption;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::CertifiedKey;
-use rustls_pki_types::pem::PemObject;
+use rustls_pki_types::pem::{self, PemObject};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use serde::{Deserialize, Serialize};
 
@@ -51,12 +51,8 @@ fn expiry_message(own: &Own) -> Option<String> {
 
 impl Tls {
     pub fn load(files: &TlsFiles) -> Result<Tls, RpcError> {
-        let read = |path: &PathBuf, e: rustls_pki_types::pem::Error| RpcError::Tls(format!("{}: {e}", path.display()));
         let trust = Trust::load(&files.ca).map_err(|e| RpcError::Tls(format!("{}: {e}", files.ca.display())))?;
-        let chain = CertificateDer::pem_file_iter(&files.cert)
-            .and_then(|certs| certs.collect::<Result<Vec<_>, _>>())
-            .map_err(|e| read(&files.cert, e))?;
-        let key = PrivateKeyDer::from_pem_file(&files.key).map_err(|e| read(&files.key, e))?;
+        let (chain, key) = read_pem_files(&files.cert, &files.key)?;
         let identity = chain
             .first()
             .and_then(identity_of)
@@ -96,12 +92,6 @@ impl Tls {
     /// When the certificate in this process's file expires; `None` if it never does.
     pub fn stored_expiry(&self) -> Option<Timestamp> {
         self.own.current().stored.expires
-    }
-
-    /// Uses a renewed certificate for new connections and writes it to the certificate's file. A failure is logged, and
-    /// [`Tls::stored_expiry`] then stays as it was.
-    pub async fn install(&self, pem: String) {
-        self.apply_updates(None, Some(pem)).await;
     }
 
     pub fn identity(&self) -> PeerIdentity {
@@ -173,6 +163,25 @@ impl Tls {
         self.own.for_handshake();
         expiry_message(&self.own)
     }
+}
+
+/// Serves the certificate chain and key in these PEM files. Unlike a connection between peers, an HTTPS port asks for no
+/// client certificate.
+pub fn https_config(cert: &Path, key: &Path) -> Result<Arc<rustls::ServerConfig>, RpcError> {
+    let (chain, secret) = read_pem_files(cert, key)?;
+    let config = rustls::ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, secret))
+        .map_err(|error| RpcError::Tls(format!("{} with {}: {error}", cert.display(), key.display())))?;
+    Ok(Arc::new(config))
+}
+
+fn read_pem_files(cert: &Path, key: &Path) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), RpcError> {
+    let unreadable = |path: &Path, error: pem::Error| RpcError::Tls(format!("{}: {error}", path.display()));
+    let chain = CertificateDer::pem_file_iter(cert)
+        .and_then(|certs| certs.collect::<Result<Vec<_>, _>>())
+        .map_err(|error| unreadable(cert, error))?;
+    Ok((chain, PrivateKeyDer::from_pem_file(key).map_err(|error| unreadable(key, error))?))
 }
 
 /// Reads the holder's identity from a certificate. rustls has already verified the chain.
