@@ -178,9 +178,7 @@ impl Setting {
     pub fn initial_value(self) -> u64 {
         match self {
             switch!() => 1,
-            Setting::Repair(_) => 0,
-            Setting::Replication | Setting::MinCopies | Setting::RetentionMaxDays => self.unset_value(),
-            Setting::Placement | Setting::ChangeFeedHours | Setting::CompressAfter => 0,
+            _ => self.unset_value(),
         }
     }
 
@@ -204,15 +202,16 @@ impl Setting {
 
     /// Parses a value as an administrator types it. The error names the valid values.
     pub fn parse(self, text: &str) -> Result<u64, String> {
+        let number = |expected: String| {
+            let value = text.parse().ok().filter(|value| self.allows(*value));
+            value.ok_or_else(|| format!("{} must be {expected}", self.key()))
+        };
         match (self, text.to_ascii_lowercase().as_str()) {
             (switch!(), "on" | "true") => Ok(1),
             (switch!(), "off" | "false") => Ok(0),
             (switch!(), _) => Err(format!("{} must be `on` or `off`", self.key())),
             (Setting::Repair(limit), text) => limit.parse(text),
-            (Setting::Replication | Setting::MinCopies, text) => {
-                let value = text.parse().ok().filter(|value| self.allows(*value));
-                value.ok_or_else(|| format!("{} must be a number from 1 to {REPLICATION_MAX}", self.key()))
-            }
+            (Setting::Replication | Setting::MinCopies, _) => number(format!("a number from 1 to {REPLICATION_MAX}")),
             (Setting::ChangeFeedHours | Setting::CompressAfter, "off") => Ok(0),
             (Setting::CompressAfter, _) => {
                 let in_unit =
@@ -220,14 +219,8 @@ impl Setting {
                 let value = TIME_UNITS.into_iter().find_map(in_unit).filter(|value| *value > 0 && self.allows(*value));
                 value.ok_or_else(|| format!("{} must be `off` or a time from 1s to 7d, such as 10m or 1h", self.key()))
             }
-            (Setting::ChangeFeedHours, text) => {
-                let value = text.parse().ok().filter(|value| self.allows(*value));
-                value.ok_or_else(|| format!("{} must be `off` or a number up to {FEED_HOURS_MAX}", self.key()))
-            }
-            (Setting::RetentionMaxDays, text) => {
-                let value = text.parse().ok().filter(|value| self.allows(*value));
-                value.ok_or_else(|| format!("{} must be a number from 1 to {RETENTION_DAYS_MAX}", self.key()))
-            }
+            (Setting::ChangeFeedHours, _) => number(format!("`off` or a number up to {FEED_HOURS_MAX}")),
+            (Setting::RetentionMaxDays, _) => number(format!("a number from 1 to {RETENTION_DAYS_MAX}")),
             (Setting::Placement, name) => name.parse().map(|rule: Rule| rule as u64),
         }
     }
