@@ -10,7 +10,6 @@ use std::time::Duration;
 use dfs_proto::ChunkId;
 use dfs_proto::msg::node::Outcome;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::node::Node;
@@ -30,20 +29,14 @@ const UNWANTED_MAX: usize = 1024;
 /// The rate at which replicas move. Two disks can sustain it while they serve clients.
 pub const BYTES_PER_S: u64 = 128 << 20;
 
-/// Empties the draining volumes until `stop`.
-pub async fn run(node: Arc<Node>, stop: CancellationToken) {
+/// Empties the draining volumes. It never returns.
+pub async fn run(node: Arc<Node>) {
     let mut told = HashMap::new();
     loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(LOOK) => {}
-        }
+        tokio::time::sleep(LOOK).await;
         // Until the scan has finished, an empty table does not mean that a volume is empty.
         if node.store.is_scanned() {
-            tokio::select! {
-                () = stop.cancelled() => return,
-                () = step(&node, &mut told) => {}
-            }
+            step(&node, &mut told).await;
         }
     }
 }

@@ -60,15 +60,8 @@ const AWAIT_DEADLINE: Duration = Duration::from_secs(15);
 /// Sends heartbeats to one namenode until `stop`, and then a last one that announces the shutdown.
 pub async fn run(node: Arc<Node>, namenode: NamenodeAddr, stop: CancellationToken) {
     let mut link = Link::new(node.clone(), &namenode);
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => break,
-            () = link.beat() => {}
-        }
-        tokio::select! {
-            () = stop.cancelled() => break,
-            () = link.rest() => {}
-        }
+    while stop.run_until_cancelled(link.beat()).await.is_some() {
+        stop.run_until_cancelled(link.rest()).await;
     }
     if !matches!(tokio::time::timeout(FAREWELL_DEADLINE, link.send()).await, Ok(Ok(_))) {
         debug!(namenode = namenode.name, "the final heartbeat was not delivered");
@@ -199,7 +192,7 @@ impl Link {
             () = tokio::time::sleep_until(due) => {}
             () = self.node.outcomes.of(self.group).pressing() => {}
             () = answered(&mut self.awaiting) => {}
-            () = scan_ended(&self.node), if !self.scanned => {}
+            () = self.node.scan_ended(), if !self.scanned => {}
         }
     }
 
@@ -329,11 +322,6 @@ impl Link {
             other => Err(RpcError::Malformed(format!("unexpected reply to a heartbeat: {other:?}"))),
         }
     }
-}
-
-async fn scan_ended(node: &Node) {
-    // This fails only if the sender is dropped, and the node owns the sender.
-    let _ = node.scanned.subscribe().wait_for(|scanned| *scanned).await;
 }
 
 /// Waits until the leader signals that it has orders. After an error this never returns, because an error says nothing

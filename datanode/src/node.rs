@@ -104,14 +104,7 @@ struct Leader {
 }
 
 impl Node {
-    pub fn new(
-        config: Config,
-        addr: SocketAddr,
-        store: Arc<Store>,
-        pool: Pool,
-        paths: PathChecks,
-        orders: Orders,
-    ) -> Node {
+    pub fn new(config: Config, addr: SocketAddr, store: Arc<Store>, pool: Pool, paths: PathChecks) -> Node {
         Node {
             me: config.identity(),
             queues: Queues::new(&config.network),
@@ -128,7 +121,7 @@ impl Node {
             store,
             pool,
             paths,
-            orders,
+            orders: Orders::default(),
             outcomes: GroupOutcomes::default(),
             compression: Compression::default(),
             approvals: Approvals::default(),
@@ -214,6 +207,12 @@ impl Node {
     /// The pooled connection to another datanode.
     pub async fn connect(&self, target: &Target) -> Result<Connection, RpcError> {
         self.pool.get(target).await.inspect_err(|_| self.paths.doubt(target.node))
+    }
+
+    /// Waits until the volumes have been scanned.
+    pub async fn scan_ended(&self) {
+        // This fails only if the sender is dropped, and the node owns the sender.
+        let _ = self.scanned.subscribe().wait_for(|scanned| *scanned).await;
     }
 
     pub fn id(&self) -> NodeId {

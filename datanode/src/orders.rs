@@ -22,6 +22,7 @@ use crate::node::Node;
 use crate::pacing::Pacer;
 use crate::scrub::{self, Speed};
 use crate::store::{Deleted, RecoveredRecords, StoreError, Verdict};
+use crate::upkeep::until;
 use crate::{clock, compaction, replicate, stripe};
 
 /// The capacity of each queue: two full heartbeat replies (`limits::ORDERS_MAX`).
@@ -42,27 +43,38 @@ const VERIFY_BYTES_PER_S: u64 = 128 << 20;
 const PACED_FOR: Duration = Duration::from_secs(30);
 
 /// The orders that were accepted and have not finished.
+#[derive(Default)]
 pub struct Orders {
     /// With the time of their acceptance.
     accepted: Mutex<BTreeMap<(Kind, ChunkId), Instant>>,
-    quick: mpsc::Sender<Order>,
+    quick: Queue,
     /// The seals of lazily synced replicas, which wait here until their sync is due.
-    resting: mpsc::Sender<Order>,
-    copies: mpsc::Sender<Order>,
+    resting: Queue,
+    copies: Queue,
     /// Compaction and encoding. They have their own workers, so that no repair waits for a paced job.
-    paced: mpsc::Sender<Order>,
-    verifications: mpsc::Sender<Order>,
-    moves: mpsc::Sender<Order>,
+    paced: Queue,
+    verifications: Queue,
+    moves: Queue,
 }
 
-/// The receiving ends of the queues, for the workers.
-pub struct Queues {
-    quick: mpsc::Receiver<Order>,
-    resting: mpsc::Receiver<Order>,
-    copies: mpsc::Receiver<Order>,
-    paced: mpsc::Receiver<Order>,
-    verifications: mpsc::Receiver<Order>,
-    moves: mpsc::Receiver<Order>,
+/// A bounded queue that several workers can share.
+#[derive(Clone)]
+struct Queue {
+    sender: mpsc::Sender<Order>,
+    receiver: Arc<tokio::sync::Mutex<mpsc::Receiver<Order>>>,
+}
+
+impl Default for Queue {
+    fn default() -> Queue {
+        let (sender, receiver) = mpsc::channel(QUEUE_ORDERS);
+        Queue { sender, receiver: Arc::new(receiver.into()) }
+    }
+}
+
+impl Queue {
+    async fn next(&self) -> Order {
+        self.receiver.lock().await.recv().await.expect("a queue owns its sender")
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -80,24 +92,6 @@ enum Kind {
 }
 
 impl Orders {
-    pub fn new() -> (Orders, Queues) {
-        let (quick, quick_queue) = mpsc::channel(QUEUE_ORDERS);
-        let (resting, resting_queue) = mpsc::channel(QUEUE_ORDERS);
-        let (copies, copies_queue) = mpsc::channel(QUEUE_ORDERS);
-        let (paced, paced_queue) = mpsc::channel(QUEUE_ORDERS);
-        let (verifications, verifications_queue) = mpsc::channel(QUEUE_ORDERS);
-        let (moves, moves_queue) = mpsc::channel(QUEUE_ORDERS);
-        let queues = Queues {
-            quick: quick_queue,
-            resting: resting_queue,
-            copies: copies_queue,
-            paced: paced_queue,
-            verifications: verifications_queue,
-            moves: moves_queue,
-        };
-        (Orders { accepted: Mutex::default(), quick, resting, copies, paced, verifications, moves }, queues)
-    }
-
     /// Queues an order, unless the same one is queued or running. An order to create a replica is dropped while a
     /// deletion of that chunk is pending, because the deletion could remove the new replica. The leader repeats the
     /// order.
@@ -121,9 +115,9 @@ impl Orders {
     }
 
     /// Puts an accepted order into a queue.
-    fn put(&self, queue: &mpsc::Sender<Order>, order: Order) {
+    fn put(&self, queue: &Queue, order: Order) {
         let key = key(&order);
-        if queue.try_send(order).is_err() {
+        if queue.sender.try_send(order).is_err() {
             self.done(key);
             warn!(
                 chunk = %key.1, kind = ?key.0,
@@ -174,12 +168,11 @@ fn key(order: &Order) -> (Kind, ChunkId) {
         Order::MoveToClass { chunk, .. } => (Kind::Move, *chunk),
         Order::Verify { chunk, .. } => (Kind::Verify, *chunk),
         Order::EndAppends { chunk, .. } => (Kind::EndAppends, *chunk),
-        Order::Encode { chunk, .. } => (Kind::Compact, *chunk),
         Order::CheckStripe { id, .. } => (Kind::CheckStripe, *id),
         Order::Rebuild { chunk, .. } => (Kind::Copy, *chunk),
         // A scrub applies to the whole datanode, so it has no chunk.
         Order::Scrub { .. } => (Kind::Scrub, ChunkId(0)),
-        Order::Compact { chunk, .. } => (Kind::Compact, *chunk),
+        Order::Compact { chunk, .. } | Order::Encode { chunk, .. } => (Kind::Compact, *chunk),
         Order::EndJournal { chunk, .. } => (Kind::EndJournal, *chunk),
     }
 }
@@ -208,9 +201,9 @@ pub fn is_within(order: &Order, group: GroupId) -> bool {
 }
 
 /// Starts the workers. They begin when the volumes have been scanned, and end with `stop`.
-pub fn start(node: &Arc<Node>, queues: Queues, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
-    let Queues { quick, resting, copies, paced, verifications, moves } = queues;
-    tasks.spawn(keep_resting(node.clone(), resting, stop.clone()));
+pub fn start(node: &Arc<Node>, tasks: &mut JoinSet<()>, stop: &CancellationToken) {
+    let Orders { quick, copies, paced, verifications, moves, .. } = &node.orders;
+    tasks.spawn(until(stop.clone(), keep_resting(node.clone())));
     let copy_parallel = match node.config.copy_parallel {
         0 => node.store.volume_status().len().clamp(2, 16),
         configured => configured,
@@ -218,57 +211,36 @@ pub fn start(node: &Arc<Node>, queues: Queues, tasks: &mut JoinSet<()>, stop: &C
     let parallel =
         [(quick, QUICK_PARALLEL), (copies, copy_parallel), (paced, copy_parallel), (verifications, 1), (moves, 1)];
     for (queue, workers) in parallel {
-        let queue = Arc::new(tokio::sync::Mutex::new(queue));
         for _ in 0..workers {
-            tasks.spawn(work(node.clone(), queue.clone(), stop.clone()));
+            tasks.spawn(until(stop.clone(), work(node.clone(), queue.clone())));
         }
     }
 }
 
-async fn work(node: Arc<Node>, queue: Arc<tokio::sync::Mutex<mpsc::Receiver<Order>>>, stop: CancellationToken) {
+async fn work(node: Arc<Node>, queue: Queue) {
     // Until the scan has finished, a replica that is not in the table may still exist.
-    let mut scanned = node.scanned.subscribe();
-    tokio::select! {
-        () = stop.cancelled() => return,
-        scanned = scanned.wait_for(|scanned| *scanned) => if scanned.is_err() { return },
-    }
-    let next = || async { queue.lock().await.recv().await };
+    node.scan_ended().await;
     loop {
-        let order = tokio::select! {
-            () = stop.cancelled() => return,
-            order = next() => match order {
-                Some(order) => order,
-                None => return,
-            },
-        };
+        let order = queue.next().await;
         if matches!(order, Order::Seal { chunk, .. } if node.store.rests(chunk)) {
             node.orders.put(&node.orders.resting, order);
             continue;
         }
         let key = key(&order);
-        let span = info_span!("command", kind = ?key.0, chunk = %key.1);
-        tokio::select! {
-            () = stop.cancelled() => return,
-            () = carry_out(&node, order).instrument(span) => {}
-        }
+        carry_out(&node, order).instrument(info_span!("command", kind = ?key.0, chunk = %key.1)).await;
         node.orders.done(key);
     }
 }
 
 /// Delays the seals of lazily synced replicas, because sealing syncs. It requeues each one, oldest first, when its sync
 /// is due.
-async fn keep_resting(node: Arc<Node>, mut resting: mpsc::Receiver<Order>, stop: CancellationToken) {
-    let keep = async {
-        while let Some(order) = resting.recv().await {
-            while node.store.rests(key(&order).1) {
-                tokio::time::sleep(REST_LOOK).await;
-            }
-            node.orders.put(&node.orders.quick, order);
+async fn keep_resting(node: Arc<Node>) {
+    loop {
+        let order = node.orders.resting.next().await;
+        while node.store.rests(key(&order).1) {
+            tokio::time::sleep(REST_LOOK).await;
         }
-    };
-    tokio::select! {
-        () = stop.cancelled() => {}
-        () = keep => {}
+        node.orders.put(&node.orders.quick, order);
     }
 }
 
@@ -445,7 +417,7 @@ mod tests {
 
     #[test]
     fn no_replica_is_made_while_a_deletion_of_its_chunk_waits() {
-        let (orders, _queues) = Orders::new();
+        let orders = Orders::default();
         let (chunk, epoch) = (ChunkId(1), Epoch(2));
         let key = CapabilityKey { number: 1, secret: [0; 32] };
         let capability = Capability::sign(&key, chunk, Access::Read, NodeId(1), Timestamp::default());
@@ -460,7 +432,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_compaction_is_not_in_the_queue_of_repairs_and_its_pacing_ends_although_it_is_repeated() {
-        let (orders, queues) = Orders::new();
+        let orders = Orders::default();
         let (chunk, epoch) = (ChunkId(1), Epoch(2));
         let compaction = Order::Compact { chunk, epoch, pieces: Vec::new(), sources: Vec::new() };
         orders.accept(compaction.clone());
@@ -468,7 +440,7 @@ mod tests {
         tokio::time::sleep(PACED_FOR).await;
         orders.accept(compaction.clone());
         assert_eq!(orders.paced_for(key(&compaction)), Duration::ZERO);
-        assert_eq!((queues.paced.len(), queues.copies.len()), (1, 0));
+        assert_eq!((orders.paced.receiver.lock().await.len(), orders.copies.receiver.lock().await.len()), (1, 0));
     }
 
     #[test]

@@ -18,11 +18,10 @@ use tracing::{error, info, warn};
 use crate::config::Config;
 use crate::monitoring::Monitor;
 use crate::node::Node;
-use crate::orders::{self, Orders};
 use crate::reachability::PathChecks;
 use crate::serve::{DataService, local};
 use crate::store::Store;
-use crate::{drain, heartbeat, scrub, upkeep};
+use crate::{drain, heartbeat, orders, scrub, upkeep};
 
 /// The time that running streams get to finish at shutdown.
 const DRAIN: Duration = Duration::from_secs(3);
@@ -72,12 +71,11 @@ async fn live(config: Config, started: oneshot::Sender<()>, shutdown: Cancellati
     let endpoint = Endpoint::data_server(&config.network, &tls, config.listen)
         .with_context(|| format!("cannot listen on {}", config.listen))?;
     let listener = Listener::of_node(&config.monitoring, config.listen)?;
-    let (orders, queues) = Orders::new();
     let addr = config.advertise.unwrap_or(endpoint.local_addr()?);
     let pool = Pool::new(endpoint.clone());
     // Path checks use the data port's address, which may be the only one that the firewalls of other machines admit.
     let paths = PathChecks::new(Endpoint::server(&config.network, &tls, (config.listen.ip(), 0).into(), &[])?);
-    let node = Arc::new(Node::new(config, addr, Arc::new(store), pool, paths, orders));
+    let node = Arc::new(Node::new(config, addr, Arc::new(store), pool, paths));
     info!(node = %me.id, name = node.config.name, %addr, "datanode started");
     if node.config.bulk_tcp {
         warn!("bulk_tcp has no effect: data travels between machines over QUIC");
@@ -96,14 +94,14 @@ async fn live(config: Config, started: oneshot::Sender<()>, shutdown: Cancellati
     let service = serve(endpoint.clone(), data.clone(), accepting.clone(), DRAIN);
     let mut service = tokio::spawn(service);
     tasks.spawn(heartbeat::group::run(node.clone(), background.clone()));
-    orders::start(&node, queues, &mut tasks, &background);
+    orders::start(&node, &mut tasks, &background);
     tasks.spawn(local::run(data, accepting.clone(), DRAIN));
     tasks.spawn(upkeep::sync_lazily(node.clone(), background.clone()));
     tasks.spawn(upkeep::maintain_volumes(node.clone(), background.clone()));
     tasks.spawn(upkeep::unlock_volumes(node.clone(), background.clone()));
     tasks.spawn(crate::compression::run(node.clone(), background.clone()));
-    tasks.spawn(drain::run(node.clone(), background.clone()));
-    tasks.spawn(scrub::run_all(node.clone(), background.clone()));
+    tasks.spawn(upkeep::until(background.clone(), drain::run(node.clone())));
+    tasks.spawn(upkeep::until(background.clone(), scrub::run_all(node.clone())));
     let scan = node.clone();
     let scan = tokio::spawn(async move {
         match scan.store.blocking(|store| store.scan()).await {

@@ -18,7 +18,6 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, debug, info_span};
 
 use crate::clock;
@@ -118,8 +117,8 @@ fn next_step(queue: &Queue, period_s: u64, asked_s: u64, now_s: u64) -> Step {
     Step::Verify(*chunk, (half / queue.replicas as u32).min(look))
 }
 
-/// Scrubs every volume that is in use, and those that come into use, until `stop`.
-pub async fn run_all(node: Arc<Node>, stop: CancellationToken) {
+/// Scrubs every volume that is in use, and those that come into use. Dropping the future ends all these scrubs.
+pub async fn run_all(node: Arc<Node>) {
     let mut volumes = JoinSet::new();
     let mut started = BTreeSet::new();
     loop {
@@ -128,17 +127,13 @@ pub async fn run_all(node: Arc<Node>, stop: CancellationToken) {
                 volumes.spawn(run(node.clone(), volume));
             }
         }
-        tokio::select! {
-            // Dropping the set ends its tasks.
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(VOLUMES_LOOK) => {}
-        }
+        tokio::time::sleep(VOLUMES_LOOK).await;
     }
 }
 
 async fn run(node: Arc<Node>, volume: usize) {
     let mut postponed: HashMap<ChunkId, Instant> = HashMap::new();
-    let (mut wished, mut queue) = (node.scrub.watch(), Queue::default());
+    let (mut wished, mut queue) = (node.scrub.asked_s.subscribe(), Queue::default());
     loop {
         let asked_s = *wished.borrow_and_update();
         postponed.retain(|_, since| since.elapsed() < POSTPONED);
@@ -174,10 +169,8 @@ async fn run(node: Arc<Node>, volume: usize) {
                 pause.saturating_sub(begun.elapsed())
             }
         };
-        tokio::select! {
-            () = tokio::time::sleep(rest) => {}
-            changed = wished.changed() => if changed.is_err() { return },
-        }
+        // A new request ends the pause.
+        let _ = tokio::time::timeout(rest, wished.changed()).await;
     }
 }
 
@@ -237,10 +230,6 @@ impl Wish {
         let asked_s = now_s + 1;
         self.asked_s.send_replace(asked_s);
         replace_file(&self.path, format!("{wish} {asked_s}\n")).await
-    }
-
-    fn watch(&self) -> watch::Receiver<u64> {
-        self.asked_s.subscribe()
     }
 
     /// The scrub's progress, as of the last `note`.
@@ -360,12 +349,12 @@ mod tests {
     async fn a_wish_is_kept_and_its_repetition_does_not_begin_again() {
         let dir = tempfile::tempdir().unwrap();
         let wish = Wish::load(dir.path());
-        assert_eq!(*wish.watch().borrow(), 0);
+        assert_eq!(wish.asked_s(), 0);
         wish.ask(7, 100).await.unwrap();
         wish.ask(7, 200).await.unwrap();
-        assert_eq!(*Wish::load(dir.path()).watch().borrow(), 101);
+        assert_eq!(Wish::load(dir.path()).asked_s(), 101);
         wish.ask(8, 200).await.unwrap();
-        assert_eq!(*wish.watch().borrow(), 201);
+        assert_eq!(wish.asked_s(), 201);
     }
 
     #[test]

@@ -26,6 +26,11 @@ const CHECK_PAUSE_FACTOR: u32 = 4;
 /// How often the key command runs for a locked volume.
 const UNLOCK_INTERVAL_MS: u64 = 5000;
 
+/// Runs a task that is safe to drop at any point, and drops it at `stop`.
+pub async fn until(stop: CancellationToken, task: impl Future<Output = ()>) {
+    stop.run_until_cancelled(task).await;
+}
+
 /// Compares the replicas that the start took from an index with their files. Damage shows in the next heartbeat.
 pub async fn check_indexed(store: &Arc<Store>) {
     for shard in 0..DIGEST_SHARDS {
@@ -123,9 +128,6 @@ impl Rounds {
 
     /// Waits for the next round. Returns `false` at shutdown.
     async fn next(&mut self) -> bool {
-        tokio::select! {
-            () = self.stop.cancelled() => false,
-            _ = self.ticks.tick() => true,
-        }
+        self.stop.run_until_cancelled(self.ticks.tick()).await.is_some()
     }
 }
