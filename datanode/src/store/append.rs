@@ -128,23 +128,8 @@ impl Store {
             evicted: CancellationToken::new(),
         });
         self.open.lock().insert(chunk, open.clone());
-        self.chunks.put(
-            chunk,
-            Replica {
-                volume: volume.number,
-                epoch,
-                state: State::Open,
-                frames: 0,
-                len: 0,
-                whole: 0,
-                verified_s: clock::now_s(),
-                lost: false,
-                short: false,
-                inode: 0,
-                unchecked: false,
-                form: super::Form::Plain,
-            },
-        );
+        let replica = Replica::new(volume.number, epoch, State::Open, 0, 0);
+        self.chunks.put(chunk, Replica { verified_s: clock::now_s(), ..replica });
         Ok(open)
     }
 

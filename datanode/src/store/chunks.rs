@@ -96,6 +96,24 @@ pub struct ShardView {
 }
 
 impl Replica {
+    /// A plain replica whose frames are all intact. It has no record in the index, and has never been verified.
+    pub fn new(volume: usize, epoch: Epoch, state: State, frames: u32, len: u32) -> Replica {
+        Replica {
+            volume,
+            epoch,
+            state,
+            frames,
+            len,
+            whole: len,
+            verified_s: 0,
+            lost: false,
+            short: false,
+            inode: 0,
+            unchecked: false,
+            form: Form::Plain,
+        }
+    }
+
     /// Whether the replica is marked as damaged only because it was too short. Earlier versions marked short replicas
     /// in this way, and those headers remain. A file without an epoch does not qualify.
     pub fn was_found_short(&self) -> bool {

@@ -191,16 +191,8 @@ impl Store {
 
     /// Seals the copy's file and syncs it.
     pub(super) fn finish(&self, incoming: &Incoming) -> Result<(), StoreError> {
-        let header = Header {
-            cluster: self.cluster,
-            chunk: incoming.chunk,
-            epoch: incoming.epoch,
-            state: State::Sealed,
-            frames: incoming.frames,
-            len: incoming.len,
-            whole: 0,
-            generation: 2,
-        };
+        let open = Header::open(self.cluster, incoming.chunk, incoming.epoch);
+        let header = Header { state: State::Sealed, frames: incoming.frames, len: incoming.len, generation: 2, ..open };
         if incoming.file.layout().is_some() {
             // Neither slot may describe a compressed file as a plain one.
             self.write(&incoming.volume, || incoming.file.write_header(&Header { generation: 1, ..header }))?;
@@ -216,18 +208,10 @@ impl Store {
         self.write(volume, || fs::rename(&incoming.path, volume.chunk_path(*chunk)))?;
         self.sync_folder(volume, *chunk)?;
         let replica = Replica {
-            volume: volume.number,
-            epoch: *epoch,
-            state: State::Sealed,
-            frames: incoming.frames,
-            len: *len,
-            whole: *len,
             verified_s: clock::now_s(),
-            lost: false,
-            short: false,
             inode: incoming.file.inode(),
-            unchecked: false,
             form: Form::of(incoming.file.layout()),
+            ..Replica::new(volume.number, *epoch, State::Sealed, incoming.frames, *len)
         };
         self.chunks.put(*chunk, replica);
         self.index(*chunk, &replica);

@@ -71,18 +71,10 @@ impl Store {
             return None;
         }
         let replica = Replica {
-            volume: volume.number,
-            epoch,
-            state,
-            frames,
-            len,
-            whole: len,
             verified_s: clock::now_s(),
-            lost: false,
-            short: false,
             inode: if is_sealed { file.inode() } else { 0 },
-            unchecked: false,
             form: Form::of(file.layout()),
+            ..Replica::new(volume.number, epoch, state, frames, len)
         };
         Some((replica, stamp))
     }

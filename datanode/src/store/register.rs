@@ -23,7 +23,7 @@ pub struct Register {
     dir: PathBuf,
 }
 
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 #[serde(deny_unknown_fields)]
 pub struct Known {
     pub path: PathBuf,
@@ -33,21 +33,17 @@ pub struct Known {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed: Option<String>,
     /// The volume was added while the datanode ran. Every start opens it, even if the configuration does not list it.
-    #[serde(default, skip_serializing_if = "is_false")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub added: bool,
     /// Its replicas are being moved away.
-    #[serde(default, skip_serializing_if = "is_false")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub draining: bool,
     /// The volume has been drained and is no longer used, even if the configuration lists it.
-    #[serde(default, skip_serializing_if = "is_false")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub retired: bool,
     /// When the volume was last opened, it was on its own disk and not on that of `/`.
-    #[serde(default, skip_serializing_if = "is_false")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub mounted: bool,
-}
-
-fn is_false(flag: &bool) -> bool {
-    !flag
 }
 
 /// What the register knows about a volume that was found.
@@ -96,15 +92,7 @@ impl Register {
             Some(known) if known.path == path => return Ok(Found::Known(known.failed.clone())),
             Some(known) => known.path = path.to_owned(),
             None if elsewhere => return Ok(Found::Stranger),
-            None => self.volumes.push(Known {
-                path: path.to_owned(),
-                disk: disk.clone(),
-                failed: None,
-                added: false,
-                draining: false,
-                retired: false,
-                mounted: false,
-            }),
+            None => self.volumes.push(Known { path: path.to_owned(), disk: disk.clone(), ..Known::default() }),
         }
         self.save()?;
         let failed = self.volumes.iter().find(|known| known.disk == disk).and_then(|known| known.failed.clone());

@@ -261,36 +261,12 @@ impl Store {
 }
 
 fn unreadable_replica(volume: &Volume) -> Replica {
-    Replica {
-        volume: volume.number,
-        epoch: Epoch(0),
-        state: State::Damaged,
-        frames: 0,
-        len: 0,
-        whole: 0,
-        verified_s: 0,
-        lost: false,
-        short: false,
-        inode: 0,
-        unchecked: false,
-        form: Form::Plain,
-    }
+    Replica::new(volume.number, Epoch(0), State::Damaged, 0, 0)
 }
 
 fn indexed_replica(volume: &Volume, record: &Record) -> Replica {
     let Record { inode, epoch, verified_s, frames, len, is_incompressible } = *record;
     let form = if is_incompressible { Form::Incompressible } else { Form::Plain };
-    let (epoch, state) = (Epoch(epoch), State::Sealed);
-    Replica {
-        epoch,
-        state,
-        frames,
-        len,
-        whole: len,
-        verified_s,
-        inode,
-        unchecked: true,
-        form,
-        ..unreadable_replica(volume)
-    }
+    let sealed = Replica::new(volume.number, Epoch(epoch), State::Sealed, frames, len);
+    Replica { verified_s, inode, unchecked: true, form, ..sealed }
 }

@@ -141,11 +141,8 @@ impl Store {
         }
         assert!(len <= replica.len, "chunk {chunk} would be sealed at {len} bytes, but has only {}", replica.len);
         assert!(replica.epoch <= epoch, "the epoch of chunk {chunk} would go back from {} to {epoch}", replica.epoch);
-        self.write_next_header(
-            volume,
-            &file,
-            &Header { cluster: self.cluster, chunk, epoch, state: State::Sealed, frames, len, whole: 0, generation: 0 },
-        )?;
+        let header = Header { state: State::Sealed, frames, len, ..Header::open(self.cluster, chunk, epoch) };
+        self.write_next_header(volume, &file, &header)?;
         self.write(volume, || file.cut(len))?;
         let inode = file.inode();
         let sealed = self.chunks.update(chunk, |replica| {
@@ -273,20 +270,11 @@ impl Store {
         }
         warn!(%chunk, epoch = %replica.epoch, intact_bytes = whole, reason, "replica is damaged");
         self.damaged.fetch_add(1, Ordering::Relaxed);
-        let Replica { frames, len, .. } = *replica;
+        let Replica { epoch, frames, len, .. } = *replica;
         self.chunks.update(chunk, |replica| {
             *replica = Replica { state: State::Damaged, frames, len, whole, short: false, ..*replica };
         });
-        let header = Header {
-            cluster: self.cluster,
-            chunk,
-            epoch: replica.epoch,
-            state: State::Damaged,
-            frames: replica.frames,
-            len: replica.len,
-            whole,
-            generation: 0,
-        };
+        let header = Header { state: State::Damaged, frames, len, whole, ..Header::open(self.cluster, chunk, epoch) };
         let open = |()| {
             ChunkFile::open(&volume.chunk_path(chunk), chunk)
                 .map_err(|source| StoreError::Io { what: "opening", source })
@@ -298,7 +286,7 @@ impl Store {
         self.open.lock().remove(&chunk);
     }
 
-    /// Writes a header into the slot that does not hold the current one, durably.
+    /// Durably writes a header, with the next generation, into the slot that does not hold the current one.
     fn write_next_header(&self, volume: &Volume, file: &ChunkFile, header: &Header) -> Result<(), StoreError> {
         let current = file.read_header().map_err(|source| StoreError::Io { what: "reading a header", source })?;
         // If no header can be read, there is nothing to preserve, and the new one goes into slot A.
