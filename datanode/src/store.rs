@@ -397,7 +397,7 @@ impl Store {
     /// Classifies a disk error, and decides whether it fails the volume.
     fn fault(&self, volume: &Volume, access: Access, source: io::Error) -> StoreError {
         if error::is_shortage(&source) {
-            return StoreError::Io { what: "opening", source };
+            return StoreError::opening(source);
         }
         // After a failed sync, the kernel may drop the dirty pages and report success for the next attempt. A failed
         // sync therefore fails the volume even if the disk is only full.

@@ -66,7 +66,7 @@ impl Store {
             self.write(&volume, || incoming.file.write_at(bytes, offset))
         };
         write(&source.entries(0, old.frames).map_err(|fault| StoreError::damaged(chunk, &fault))?, INDEX_START)?;
-        let layout = packed::pack(&plain, (old.frames, old.len), write)?.map_err(unreadable)?;
+        let layout = packed::pack(&plain, (old.frames, old.len), write, unreadable)?;
         // The sample was not typical.
         if layout.stored_len() > old.len - old.len / 16 {
             return Ok(None);

@@ -4,6 +4,7 @@
 use std::collections::HashSet;
 use std::fs;
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use dfs_proto::{ChunkId, Epoch, FrameHeader};
 use parking_lot::Mutex;
 
 use super::choice::Target;
-use super::chunk_file::ChunkFile;
+use super::chunk_file::{BATCH_BYTES, ChunkFile, ReadFault};
 use super::error::StoreError;
 use super::format::{Header, State};
 use super::volume::{Purpose, Volume};
@@ -75,23 +76,14 @@ impl Store {
         purpose: Purpose,
         target: Target<'_>,
     ) -> Result<Incoming, StoreError> {
-        self.begin_on(&self.choose_volume(u64::from(len), target)?, chunk, epoch, len, purpose)
-    }
-
-    pub(super) fn begin_on(
-        &self,
-        volume: &Arc<Volume>,
-        chunk: ChunkId,
-        epoch: Epoch,
-        len: u32,
-        purpose: Purpose,
-    ) -> Result<Incoming, StoreError> {
-        let claim = self.copying.claim(chunk).ok_or(StoreError::Copying(chunk))?;
+        let volume = &self.choose_volume(u64::from(len), target)?;
+        let claim = self.copying.claim(chunk)?;
         volume.take_space(u64::from(len), purpose)?;
         self.create_incoming(volume, claim, epoch, len)
     }
 
-    /// As `begin_on`, for a file whose size is not known yet. The caller takes the space for each write.
+    /// As `begin`, on this volume, for a file whose size is not known yet. The caller takes the space for each
+    /// write.
     pub(super) fn begin_unreserved(
         &self,
         volume: &Arc<Volume>,
@@ -99,7 +91,7 @@ impl Store {
         epoch: Epoch,
         len: u32,
     ) -> Result<Incoming, StoreError> {
-        self.create_incoming(volume, self.copying.claim(chunk).ok_or(StoreError::Copying(chunk))?, epoch, len)
+        self.create_incoming(volume, self.copying.claim(chunk)?, epoch, len)
     }
 
     fn create_incoming(
@@ -145,6 +137,24 @@ impl Store {
         self.write(&incoming.volume, || incoming.file.write_frames(incoming.frames, &good, 0))?;
         (incoming.frames, incoming.have) = (incoming.frames + good.len() as u32, end);
         fault.map_or(Ok(()), Err)
+    }
+
+    /// Copies one batch from the file of a local replica, and removes its frames from `left`, the numbers of the frames
+    /// that remain. It reads no further than the chunk offset `end`.
+    pub(super) fn copy_batch(
+        &self,
+        incoming: &mut Incoming,
+        file: &ChunkFile,
+        left: &mut Range<u32>,
+        end: u32,
+    ) -> Result<(), StoreError> {
+        let batch = file.load(left.start, left.end, end, BATCH_BYTES);
+        let batch = batch.map_err(|fault| StoreError::reading(incoming.chunk, fault))?;
+        if batch.frames.is_empty() {
+            return Err(StoreError::damaged(incoming.chunk, &ReadFault::Short(left.start)));
+        }
+        left.start = batch.next();
+        self.copy_frames(incoming, &Vec::from_iter(batch.iter().map(|(frame, bytes)| (*frame, bytes))))
     }
 
     /// Turns a complete copy into a replica, which replaces any older one. The replica is durable when this returns.
@@ -256,9 +266,9 @@ impl Drop for Incoming {
 }
 
 impl Copying {
-    fn claim(&self, chunk: ChunkId) -> Option<Claim> {
+    fn claim(&self, chunk: ChunkId) -> Result<Claim, StoreError> {
         let free = self.0.lock().insert(chunk);
-        free.then(|| Claim { copying: self.clone(), chunk })
+        free.then(|| Claim { copying: self.clone(), chunk }).ok_or(StoreError::Copying(chunk))
     }
 }
 

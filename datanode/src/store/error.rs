@@ -57,6 +57,18 @@ impl StoreError {
         StoreError::Damaged { chunk, reason: fault.to_string() }
     }
 
+    /// As `damaged`, except that a lack of file descriptors is not damage.
+    pub fn reading(chunk: ChunkId, fault: ReadFault) -> StoreError {
+        match fault {
+            ReadFault::Io(source) if is_shortage(&source) => StoreError::Io { what: "reading", source },
+            fault => StoreError::damaged(chunk, &fault),
+        }
+    }
+
+    pub fn opening(source: io::Error) -> StoreError {
+        StoreError::Io { what: "opening", source }
+    }
+
     /// The kind of error, which tells the peer how to react.
     pub fn kind(&self) -> ErrorKind {
         match self {

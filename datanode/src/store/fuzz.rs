@@ -87,8 +87,8 @@ pub fn packed(input: &[u8]) {
     let write = |bytes: &[u8], at: u64| file.write_all_at(bytes, at).expect("a write to memory");
     let data = b"a line of text\n".repeat(5000);
     let plain = |at: u64, len: usize| Ok(data[at as usize..][..len].to_vec());
-    let layout = packed::pack(&plain, (2, data.len() as u32), |bytes, at| file.write_all_at(bytes, at));
-    let layout = layout.expect("a write to memory").expect("a read from memory");
+    let layout = packed::pack(&plain, (2, data.len() as u32), |bytes, at| file.write_all_at(bytes, at), |error| error);
+    let layout = layout.expect("reads and writes in memory");
     for (number, bytes) in (0..).zip(data.chunks(BLOCK_LEN as usize - 1)) {
         let frame = FrameHeader::new(CHUNK, number * (BLOCK_LEN - 1), bytes);
         write(&format::encode_entry(CHUNK, number, &frame, 0), format::entry_offset(number));

@@ -67,7 +67,7 @@ impl Store {
             Some(open) => drop(self.sync_open(open)?),
             None => {
                 let file = ChunkFile::open(&volume.chunk_path(chunk), chunk);
-                self.sync(&volume, &file.map_err(|source| StoreError::Io { what: "opening", source })?)?;
+                self.sync(&volume, &file.map_err(StoreError::opening)?)?;
             }
         }
         let mut reader = self.reader(chunk, replica.epoch, 0, replica.whole)?;

@@ -18,10 +18,7 @@ impl Store {
     /// have not been acknowledged yet. Fails with `NotSealed` for a damaged replica, although some of its frames may be
     /// intact.
     pub fn local_file(&self, chunk: ChunkId) -> Result<(LocalChunk, File, Vec<FrameHeader>), StoreError> {
-        let replica = self.check(chunk)?.ok_or_else(|| match self.is_scanned() {
-            true => StoreError::NotHere(chunk),
-            false => StoreError::NotScanned,
-        })?;
+        let replica = self.require(chunk)?;
         if replica.state == State::Damaged {
             return Err(StoreError::NotSealed(chunk));
         }

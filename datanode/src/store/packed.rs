@@ -94,29 +94,24 @@ pub fn sample_shrinks(plain: Read<'_>, len: u32) -> io::Result<bool> {
     Ok(8 * after <= 7 * before)
 }
 
-/// Writes the blocks, the table and the layout. The outer error is that of `write`.
+/// Writes the blocks, the table and the layout. `unreadable` converts the errors of reading and compressing.
 pub fn pack<E>(
     plain: Read<'_>,
     (frames, len): (u32, u32),
     write: impl Fn(&[u8], u64) -> Result<(), E>,
-) -> Result<io::Result<Layout>, E> {
+    unreadable: impl Fn(io::Error) -> E,
+) -> Result<Layout, E> {
     let (mut layout, blocks) = (Layout { frames, len, file_len: 0 }, len.div_ceil(BLOCK_LEN));
     layout.file_len = layout.table_offset(blocks + 1) as u32;
     let mut table = layout.file_len.to_le_bytes().to_vec();
-    let mut compressor = match Compressor::new(LEVEL) {
-        Ok(compressor) => compressor,
-        Err(error) => return Ok(Err(error)),
-    };
+    let mut compressor = Compressor::new(LEVEL).map_err(&unreadable)?;
     for block in 0..blocks {
-        let stored = match pack_block(&mut compressor, plain, len, block) {
-            Ok((_, stored)) => stored,
-            Err(error) => return Ok(Err(error)),
-        };
+        let (_, stored) = pack_block(&mut compressor, plain, len, block).map_err(&unreadable)?;
         write(&stored, layout.file_len.into())?;
         layout.file_len += stored.len() as u32;
         table.extend(layout.file_len.to_le_bytes());
     }
     write(&table, layout.table_offset(0))?;
     write(&layout.encode(), LAYOUT_START)?;
-    Ok(Ok(layout))
+    Ok(layout)
 }

@@ -6,7 +6,7 @@ use dfs_proto::msg::data::SHORT_READ_MAX;
 use dfs_proto::{ChunkId, Epoch, FrameHeader};
 use dfs_rpc::virtual_time::Cost;
 
-use super::chunk_file::{BATCH_BYTES, Batch, ChunkFile, ReadFault, Stamp};
+use super::chunk_file::{BATCH_BYTES, Batch, ChunkFile, Stamp};
 use super::error::StoreError;
 use super::format::State;
 use super::{Replica, Store};
@@ -35,7 +35,7 @@ impl Store {
     /// that seals the chunk and its own seal order, or permanently if it is short or damaged. Its bytes are the same,
     /// so it serves as much of the range as it has, and fails with `Short` if that is nothing.
     pub fn reader(&self, chunk: ChunkId, epoch: Epoch, offset: u32, len: u32) -> Result<Reader, StoreError> {
-        let replica = self.readable(chunk, self.check(chunk)?, epoch, offset, len)?;
+        let replica = self.readable(chunk, epoch, offset, len)?;
         let file = self.open_to_read(chunk, &replica)?;
         let stamp = file.stamp().ok();
         // A read of more than a batch goes through the page cache, where the kernel reads ahead.
@@ -51,7 +51,7 @@ impl Store {
         offset: u32,
         len: u32,
     ) -> Result<Reader, StoreError> {
-        let replica = self.readable(chunk, self.check(chunk)?, epoch, offset, len)?;
+        let replica = self.readable(chunk, epoch, offset, len)?;
         if let Some((file, stamp)) = self.descriptors.get(chunk, &replica) {
             return self.reader_of(chunk, replica, file, Some(stamp), offset, len);
         }
@@ -63,18 +63,14 @@ impl Store {
         self.reader_of(chunk, replica, file, stamp, offset, len)
     }
 
-    fn readable(
-        &self,
-        chunk: ChunkId,
-        replica: Option<Replica>,
-        epoch: Epoch,
-        offset: u32,
-        len: u32,
-    ) -> Result<Replica, StoreError> {
-        let replica = replica.ok_or_else(|| match self.is_scanned() {
-            true => StoreError::NotHere(chunk),
-            false => StoreError::NotScanned,
-        })?;
+    /// As `check`, but a missing replica is an error.
+    pub(super) fn require(&self, chunk: ChunkId) -> Result<Replica, StoreError> {
+        let missing = || if self.is_scanned() { StoreError::NotHere(chunk) } else { StoreError::NotScanned };
+        self.check(chunk)?.ok_or_else(missing)
+    }
+
+    fn readable(&self, chunk: ChunkId, epoch: Epoch, offset: u32, len: u32) -> Result<Replica, StoreError> {
+        let replica = self.require(chunk)?;
         let end = offset.saturating_add(len);
         if replica.epoch < epoch && replica.state == State::Sealed {
             return Err(StoreError::StaleEpoch { chunk, here: replica.epoch, asked: epoch });
@@ -116,7 +112,7 @@ impl Store {
             .or_else(|error| self.chunks.get(chunk).filter(has_moved).map_or(Err(error), |now| open(&now)));
         opened.map_err(|source| match source.kind() {
             io::ErrorKind::NotFound => StoreError::Damaged { chunk, reason: "its file is missing".into() },
-            _ => StoreError::Io { what: "opening", source },
+            _ => StoreError::opening(source),
         })
     }
 }
@@ -170,10 +166,7 @@ impl Reader {
             return Ok(None);
         }
         let batch = self.file.load(self.next, self.replica.frames, self.end, BATCH_BYTES);
-        let batch = batch.map_err(|fault| match fault {
-            ReadFault::Io(source) if super::error::is_shortage(&source) => StoreError::Io { what: "reading", source },
-            fault => StoreError::damaged(self.chunk, &fault),
-        })?;
+        let batch = batch.map_err(|fault| StoreError::reading(self.chunk, fault))?;
         self.next = batch.next();
         self.reached = batch.frames.last().map_or(self.end, FrameHeader::end);
         Ok(Some(batch))

@@ -114,8 +114,7 @@ impl Store {
             other => return Ok(other),
         };
         let volume = self.volume_of(&indexed);
-        let found =
-            self.examine(&volume, chunk, indexed.inode).map_err(|source| StoreError::Io { what: "opening", source })?;
+        let found = self.examine(&volume, chunk, indexed.inode).map_err(StoreError::opening)?;
         let checked = self.chunks.update(chunk, |replica| {
             *replica = Replica {
                 verified_s: found.verified_s.min(replica.verified_s),

@@ -10,7 +10,7 @@ use tracing::{info, warn};
 
 use super::append::OpenChunk;
 use super::choice::Target;
-use super::chunk_file::{BATCH_BYTES, ChunkFile, ReadFault};
+use super::chunk_file::{ChunkFile, ReadFault};
 use super::chunks::Replica;
 use super::error::{self, StoreError};
 use super::format::{Header, State};
@@ -69,20 +69,9 @@ impl Store {
         let class = self.class_of(&self.volume_of(old));
         let target = Target { class: class.as_ref(), ..Target::ANY };
         let mut incoming = self.begin(chunk, epoch, len, Purpose::Compaction, target)?;
-        let mut next = 0;
+        let mut left = 0..old.frames;
         while incoming.have() < len {
-            let copied = match file.load(next, old.frames, len, BATCH_BYTES) {
-                Ok(batch) if batch.frames.is_empty() => Err(StoreError::damaged(chunk, &ReadFault::Short(next))),
-                Ok(batch) => {
-                    next = batch.next();
-                    let frames: Vec<_> = batch.iter().map(|(frame, bytes)| (*frame, bytes)).collect();
-                    self.copy_frames(&mut incoming, &frames)
-                }
-                Err(ReadFault::Io(source)) if error::is_shortage(&source) => {
-                    Err(StoreError::Io { what: "reading", source })
-                }
-                Err(fault) => Err(StoreError::damaged(chunk, &fault)),
-            };
+            let copied = self.copy_batch(&mut incoming, file, &mut left, len);
             if let Err(
                 error
                 @ (StoreError::Damaged { .. } | StoreError::WrongDigest { .. } | StoreError::NotContiguous { .. }),
@@ -275,10 +264,7 @@ impl Store {
             *replica = Replica { state: State::Damaged, frames, len, whole, short: false, ..*replica };
         });
         let header = Header { state: State::Damaged, frames, len, whole, ..Header::open(self.cluster, chunk, epoch) };
-        let open = |()| {
-            ChunkFile::open(&volume.chunk_path(chunk), chunk)
-                .map_err(|source| StoreError::Io { what: "opening", source })
-        };
+        let open = |()| ChunkFile::open(&volume.chunk_path(chunk), chunk).map_err(StoreError::opening);
         let marked = self.unindex(chunk).and_then(open).and_then(|file| self.write_next_header(volume, &file, &header));
         if let Err(error) = marked {
             warn!(%chunk, %error, "cannot mark the file as damaged");
@@ -311,9 +297,6 @@ impl Store {
             let reason = "its file is missing".to_owned();
             self.condemn(chunk, replica, 0, &reason);
             return StoreError::Damaged { chunk, reason };
-        }
-        if error::is_shortage(&source) {
-            return StoreError::Io { what: "opening", source };
         }
         self.fault(&self.volume_of(replica), Access::Write, source)
     }

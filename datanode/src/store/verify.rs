@@ -61,7 +61,7 @@ impl Store {
             }
             Ok((Ok(_), _)) => "its header does not match the sealed replica".to_owned(),
             Ok((Err(fault), _)) => fault.to_string(),
-            Err(source) if error::is_shortage(&source) => return Err(StoreError::Io { what: "opening", source }),
+            Err(source) if error::is_shortage(&source) => return Err(StoreError::opening(source)),
             Err(source) => format!("cannot be opened: {source}"),
         };
         match self.found_damaged(chunk, &examined, 0, &reason) {

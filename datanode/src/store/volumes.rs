@@ -13,7 +13,7 @@ use dfs_rpc::{DataDir, DataDirError};
 use tracing::{info, warn};
 
 use super::choice::Target;
-use super::chunk_file::{BATCH_BYTES, ChunkFile, ReadFault};
+use super::chunk_file::ChunkFile;
 use super::format::State;
 use super::register::Register;
 use super::volume::{Purpose, Volume, is_on_system_disk};
@@ -342,35 +342,20 @@ impl Store {
             other => other?,
         };
         let file = ChunkFile::open_read_only(&self.volume_of(&replica).chunk_path(chunk), chunk)
-            .map_err(|source| StoreError::Io { what: "opening", source })?;
-        let mut next = 0;
-        while next < replica.frames {
-            let batch = match file.load(next, replica.frames, u32::MAX, BATCH_BYTES) {
-                Ok(batch) => batch,
-                Err(ReadFault::Io(source)) if super::error::is_shortage(&source) => {
-                    return Err(StoreError::Io { what: "reading", source });
-                }
-                Err(fault) => return Ok(self.damaged_on_the_way(chunk, &replica, incoming.have(), &fault.to_string())),
-            };
-            next = batch.next();
-            let frames: Vec<_> = batch.iter().map(|(frame, bytes)| (*frame, bytes)).collect();
-            match self.copy_frames(&mut incoming, &frames) {
-                Ok(()) => {}
-                Err(error @ (StoreError::WrongDigest { .. } | StoreError::NotContiguous { .. })) => {
-                    return Ok(self.damaged_on_the_way(chunk, &replica, incoming.have(), &error.to_string()));
-                }
+            .map_err(StoreError::opening)?;
+        let mut left = 0..replica.frames;
+        while !left.is_empty() {
+            let reason = match self.copy_batch(&mut incoming, &file, &mut left, u32::MAX) {
+                Ok(()) => continue,
+                Err(StoreError::Damaged { reason, .. }) => reason,
+                Err(error @ (StoreError::WrongDigest { .. } | StoreError::NotContiguous { .. })) => error.to_string(),
                 Err(StoreError::NoSpace) => return Ok(Moved::NoSpace),
                 Err(error) => return Err(error),
-            }
+            };
+            let is_marked = self.found_damaged(chunk, &replica, incoming.have(), &reason);
+            return Ok(if is_marked { Moved::Damaged(reason) } else { Moved::NotNow });
         }
         self.publish_moved(incoming, &replica)
-    }
-
-    fn damaged_on_the_way(&self, chunk: ChunkId, replica: &Replica, whole: u32, reason: &str) -> Moved {
-        match self.found_damaged(chunk, replica, whole, reason) {
-            true => Moved::Damaged(reason.to_owned()),
-            false => Moved::NotNow,
-        }
     }
 
     /// The volume in use at a path.
