@@ -253,8 +253,7 @@ impl Store {
 
     /// Numbers of the volumes that can be used.
     pub fn usable_volumes(&self) -> Vec<usize> {
-        let usable = |volume: &Arc<Volume>| volume.is_in_use() && volume.check().is_ok();
-        self.volumes().into_iter().filter(usable).map(|volume| volume.number).collect()
+        self.working_volumes().map(|volume| volume.number).collect()
     }
 
     /// Whether every volume that takes new replicas is short of space.
@@ -269,7 +268,7 @@ impl Store {
 
     /// Makes the replicas due whose last verification is later than `time_s`, because the clock was set back.
     pub(crate) fn distrust_after(&self, time_s: u64) {
-        self.chunks.distrust_after(time_s);
+        self.chunks.distrust(|replica| replica.verified_s > time_s);
     }
 
     /// The status of these replicas. Chunks without a replica here are omitted.
@@ -317,7 +316,7 @@ impl Store {
     /// were moved to the trash before `trash_before_s`.
     pub fn maintain(&self, trash_before_s: u64) {
         self.descriptors.sweep(|chunk| self.chunks.get(chunk));
-        for volume in self.volumes().into_iter().filter(|volume| volume.is_in_use() && volume.check().is_ok()) {
+        for volume in self.working_volumes() {
             if let Err(reason) = self.probe(&volume) {
                 self.fail_volume(&volume, reason);
                 continue;
@@ -355,6 +354,11 @@ impl Store {
     /// All volumes by number, including the retired ones.
     fn volumes(&self) -> Vec<Arc<Volume>> {
         self.volumes.read().clone()
+    }
+
+    /// The volumes that have neither failed nor been retired.
+    fn working_volumes(&self) -> impl Iterator<Item = Arc<Volume>> {
+        self.volumes().into_iter().filter(|volume| volume.check().is_ok())
     }
 
     fn volume_of(&self, replica: &Replica) -> Arc<Volume> {

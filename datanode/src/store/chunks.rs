@@ -241,47 +241,35 @@ impl Chunks {
 
     /// Marks the replicas of a failed volume as lost.
     pub fn lose_volume(&self, volume: usize) {
+        self.replace_on(volume, |replica| Some(Replica { lost: true, ..replica }));
+    }
+
+    /// Forgets the replicas of a volume that was replaced.
+    pub fn forget_volume(&self, volume: usize) {
+        self.replace_on(volume, |_| None);
+    }
+
+    fn replace_on(&self, volume: usize, new: impl Fn(Replica) -> Option<Replica>) {
         for shard in &self.shards {
             let mut shard = shard.lock();
             let there: Vec<_> =
                 shard.replicas.iter().filter(|(_, r)| r.volume == volume).map(|(c, r)| (*c, *r)).collect();
             for (chunk, replica) in there {
-                shard.set(chunk, Some(Replica { lost: true, ..replica }));
+                shard.set(chunk, new(replica));
             }
         }
     }
 
-    /// Forgets the replicas of a volume that was replaced.
-    pub fn forget_volume(&self, volume: usize) {
-        for shard in &self.shards {
-            let mut shard = shard.lock();
-            let there: Vec<_> =
-                shard.replicas.iter().filter(|(_, r)| r.volume == volume).map(|(chunk, _)| *chunk).collect();
-            for chunk in there {
-                shard.set(chunk, None);
-            }
-        }
-    }
-
-    /// Treats the replicas whose last verification is later than `time_s` as never verified.
-    pub fn distrust_after(&self, time_s: u64) {
+    /// Treats the replicas that `selects` accepts as never verified.
+    pub fn distrust(&self, selects: impl Fn(&Replica) -> bool) {
         for shard in &self.shards {
             let (mut shard, mut has_changed) = (shard.lock(), false);
-            for replica in shard.replicas.values_mut().filter(|replica| replica.verified_s > time_s) {
+            for replica in shard.replicas.values_mut().filter(|replica| selects(replica)) {
                 (replica.verified_s, has_changed) = (0, true);
             }
             if has_changed {
                 shard.scrubbed = None;
             }
-        }
-    }
-
-    /// Treats the replicas of a volume as never verified.
-    pub fn distrust_volume(&self, volume: usize) {
-        for shard in &self.shards {
-            let mut shard = shard.lock();
-            shard.replicas.values_mut().filter(|r| r.volume == volume).for_each(|r| r.verified_s = 0);
-            shard.scrubbed = None;
         }
     }
 

@@ -30,9 +30,7 @@ impl Store {
         if len == 0 || before.is_some_and(|replica| replica.state != State::Damaged && !replica.lost) {
             return;
         }
-        let mut volumes = self.volumes();
-        volumes.retain(|volume| volume.is_in_use() && volume.is_scanned() && volume.check().is_ok());
-        for volume in volumes {
+        for volume in self.working_volumes().filter(|volume| volume.is_scanned()) {
             let Some((found, stamp)) = self.verified_file(&volume, chunk, epoch, len) else { continue };
             let _gate = self.gate(chunk);
             let Ok(file) = ChunkFile::open(&volume.chunk_path(chunk), chunk) else { continue };

@@ -29,7 +29,7 @@ impl Store {
     /// Reads all volumes, each on a thread of its own. Replicas can be read as soon as they are found.
     pub fn scan(&self) {
         std::thread::scope(|threads| {
-            for volume in self.volumes().into_iter().filter(|volume| volume.check().is_ok()) {
+            for volume in self.working_volumes() {
                 threads.spawn(move || self.scan_volume(&volume));
             }
         });

@@ -105,8 +105,4 @@ impl Store {
     pub fn scratch_directories(&self) -> Vec<(PathBuf, PathBuf)> {
         self.working_volumes().map(|volume| (volume.path().to_owned(), volume.incoming_dir())).collect()
     }
-
-    pub(super) fn working_volumes(&self) -> impl Iterator<Item = Arc<Volume>> {
-        self.volumes().into_iter().filter(|volume| volume.check().is_ok())
-    }
 }

@@ -333,15 +333,13 @@ impl Volume {
             Purpose::Data => self.reserve(),
             Purpose::Compaction => 0,
         };
-        let take = |space: u64| (space >= reserve + bytes).then(|| space - bytes);
-        if self.space_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
+        let rest = |space: u64| (space >= reserve + bytes).then(|| space - bytes);
+        let take = || self.space_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, rest).is_ok();
+        if take() {
             return Ok(());
         }
         self.make_space(reserve + bytes).map_err(|source| StoreError::Io { what: "freeing disk space", source })?;
-        match self.space_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, take) {
-            Ok(_) => Ok(()),
-            Err(_) => Err(StoreError::NoSpace),
-        }
+        take().then_some(()).ok_or(StoreError::NoSpace)
     }
 
     /// Queries the file system's free space.

@@ -154,7 +154,7 @@ impl Store {
         }
         let device = |path: &Path| std::fs::metadata(path).map(|found| found.dev()).ok();
         let Some(own) = device(dir) else { return Vec::new() };
-        let others = self.volumes().into_iter().filter(|volume| volume.path() != dir && volume.check().is_ok());
+        let others = self.working_volumes().filter(|volume| volume.path() != dir);
         let same = others.filter(|volume| device(volume.path()) == Some(own));
         same.map(|volume| volume.path().display().to_string()).collect()
     }
@@ -173,27 +173,24 @@ impl Store {
     /// Opens the volumes that were absent at the start and whose disks have been mounted since. Returns those that the
     /// caller must scan.
     pub fn take_late(&self, config: &Config) -> Vec<Late> {
-        let come = self.volumes().into_iter().filter(|volume| volume.has_come());
-        let is_draining = |dir: &Path| self.register.lock().known(dir).is_some_and(|known| known.draining);
-        let come = come.map(|volume| (is_draining(volume.path()), volume));
-        let take = |draining: bool, dir: &Path| {
-            let number = self.take_volume(config, dir, false)?;
+        let take = |volume: Arc<Volume>| {
+            let dir = volume.path();
+            let draining = self.register.lock().known(dir).is_some_and(|known| known.draining);
+            let taken = self.take_volume(config, dir, false);
+            let number = taken
+                .inspect_err(|error| warn!(volume = %dir.display(), %error, "cannot use a newly mounted volume"))
+                .ok()?;
             // The flag must persist even if the datanode stops before `scan_late`.
             if draining && let Err(error) = self.register.lock().change(dir, |known| known.draining = true) {
                 warn!(
-                    volume = %dir.display(), %error,
+                    volume = %dir.display(),
+                    %error,
                     "cannot record that the volume is draining; the drain will not resume after a restart"
                 );
             }
-            Ok::<_, VolumeError>(number.map(|number| Late { number, draining }))
+            number.map(|number| Late { number, draining })
         };
-        let taken = come.filter_map(|(draining, volume)| {
-            take(draining, volume.path()).unwrap_or_else(|error| {
-                warn!(volume = %volume.path().display(), %error, "cannot use a newly mounted volume");
-                None
-            })
-        });
-        taken.collect()
+        self.volumes().into_iter().filter(|volume| volume.has_come()).filter_map(take).collect()
     }
 
     /// Scans a volume that appeared after the start, and then resumes its drain if there was one. The drain must wait,
@@ -214,7 +211,7 @@ impl Store {
         let volume = self.volumes.read().get(number).cloned();
         if let Some(volume) = volume {
             self.scan_volume(&volume);
-            self.chunks.distrust_volume(number);
+            self.chunks.distrust(|replica| replica.volume == number);
         }
     }
 
@@ -286,13 +283,9 @@ impl Store {
 
     /// The volumes that are being drained, with their replicas.
     pub fn draining(&self) -> Vec<(usize, Vec<ChunkId>)> {
-        let draining = self.volumes().into_iter().filter(|v| v.is_in_use() && v.is_draining() && v.check().is_ok());
-        draining
-            .map(|volume| {
-                let replicas = self.chunks.on_volume(volume.number);
-                (volume.number, replicas.into_iter().map(|(chunk, _)| chunk).collect())
-            })
-            .collect()
+        let chunks_on = |number| self.chunks.on_volume(number).into_iter().map(|(chunk, _)| chunk).collect();
+        let draining = self.working_volumes().filter(|volume| volume.is_draining());
+        draining.map(|volume| (volume.number, chunks_on(volume.number))).collect()
     }
 
     /// Retires a drained volume if it is empty, and returns whether it was.
