@@ -115,10 +115,11 @@ impl BulkFile {
         }
     }
 
-    /// Records the duration of a write. Overlapping writes share the disk, which does not make it a slow one.
-    fn timed(&self, len: usize, write: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+    /// Writes the slices and records the duration. Overlapping writes share the disk, which does not make it slow.
+    fn write_timed(&self, mut slices: Vec<IoSlice>, offset: u64) -> io::Result<()> {
+        let len = slices.iter().map(|slice| slice.len()).sum();
         let (started, at_start) = (Instant::now(), self.writing.fetch_add(1, Ordering::Relaxed) + 1);
-        let written = write();
+        let written = self.write_slices(&mut slices, offset);
         let sharing = self.writing.fetch_sub(1, Ordering::Relaxed).max(at_start);
         written.map(|()| self.bulk.pace.lock().took(len, started.elapsed() / sharing, Instant::now()))
     }
@@ -131,14 +132,10 @@ impl BulkFile {
         if len < BULK_MIN || !aligned || !self.is_direct() {
             return Ok(false);
         }
-        if lie_at_pages(frames) {
-            return self.refusable(self.write_in_place(frames, offset));
-        }
-        self.refusable(self.write_pieces(frames, offset))
-    }
-
-    /// Returns whether the write succeeded, or `false` if the file system refuses direct writes.
-    fn refusable(&self, written: io::Result<()>) -> io::Result<bool> {
+        let written = match lie_at_pages(frames) {
+            true => self.write_timed(frames.iter().map(|(_, bytes)| IoSlice::new(bytes)).collect(), offset),
+            false => self.write_pieces(frames, offset),
+        };
         match written {
             // The file system accepted the flag at open, but refuses the write.
             Err(error) if error.raw_os_error() == Some(Errno::INVAL.raw_os_error()) => {
@@ -149,13 +146,7 @@ impl BulkFile {
         }
     }
 
-    /// Writes frames whose memory is already aligned for direct I/O.
-    fn write_in_place(&self, frames: &[(FrameHeader, Bytes)], offset: u64) -> io::Result<()> {
-        let mut slices: Vec<IoSlice> = frames.iter().map(|(_, bytes)| IoSlice::new(bytes)).collect();
-        let len = frames.iter().map(|(_, bytes)| bytes.len()).sum();
-        self.timed(len, || self.write_slices(&mut slices, offset))
-    }
-
+    /// Writes frames whose memory is not aligned for direct I/O, through a buffer that is.
     fn write_pieces(&self, frames: &[(FrameHeader, Bytes)], mut offset: u64) -> io::Result<()> {
         let mut buffer = Buffer::with_capacity(PIECE);
         let piece = buffer.grow(PIECE);
@@ -167,17 +158,12 @@ impl BulkFile {
                 piece[filled..filled + now.len()].copy_from_slice(now);
                 (filled, bytes) = (filled + now.len(), later);
                 if filled == PIECE || (bytes.is_empty() && rest.peek().is_none()) {
-                    self.write_piece(&piece[..filled], offset)?;
+                    self.write_timed(piece[..filled].chunks(YIELDING_BYTES_MIN).map(IoSlice::new).collect(), offset)?;
                     (offset, filled) = (offset + filled as u64, 0);
                 }
             }
         }
         Ok(())
-    }
-
-    fn write_piece(&self, piece: &[u8], offset: u64) -> io::Result<()> {
-        let mut slices: Vec<_> = piece.chunks(YIELDING_BYTES_MIN).map(IoSlice::new).collect();
-        self.timed(piece.len(), || self.write_slices(&mut slices, offset))
     }
 
     fn write_slices(&self, mut slices: &mut [IoSlice], mut offset: u64) -> io::Result<()> {
