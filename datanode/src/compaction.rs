@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dfs_proto::limits::{CHUNK_MAX, COMPACTION_PIECES_MAX, COMPACTION_SOURCES_MAX};
+use dfs_proto::msg::data::DataRequest;
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::msg::node::{CompactionSource, Outcome, Piece};
 use dfs_proto::{ChunkId, Epoch, NodeId};
@@ -22,7 +23,7 @@ use tracing::{Instrument, Span, debug, info, warn};
 
 use crate::node::Node;
 use crate::pacing::Pacer;
-use crate::source::{self, SourceError, Wanted};
+use crate::source::{self, SourceError};
 use crate::store::{Incoming, Reader, Store, StoreError};
 use framing::{Framer, Part};
 use runs::{Cut, Placed, Run, Runs, in_order};
@@ -346,8 +347,9 @@ async fn fetch_from(
     replica: &ReplicaAt,
 ) -> Result<Vec<Placed>, SourceError> {
     let &CompactionSource { chunk, epoch, ref capability, .. } = source;
-    let wanted = Wanted { chunk, epoch, offset: run.offset(), len: run.span(), capability };
-    let mut recv = source::request(node, &wanted, replica).await?;
+    let read =
+        DataRequest::Read { chunk, epoch, offset: run.offset(), len: run.span(), capability: capability.clone() };
+    let (mut recv, _) = source::request(node, read, replica).await?;
     // One call can receive a whole run, including the frames that overlap its ends.
     let (frames, end) = source::receive_frames(&mut recv).await;
     let mut cut = Cut::new(chunk, run);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use dfs_proto::class::Class;
 use dfs_proto::msg::activity::Load;
+use dfs_proto::msg::data::DataRequest;
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::msg::node::Outcome;
 use dfs_proto::{Capability, ChunkId, Epoch, NodeId};
@@ -15,7 +16,7 @@ use tracing::{debug, info};
 use crate::monitoring::events;
 use crate::node::Node;
 use crate::scrub::{self, Speed};
-use crate::source::{self, SourceError, Wanted};
+use crate::source::{self, SourceError};
 use crate::store::{Incoming, StoreError, Verdict};
 
 /// The read rate for verifying an existing replica before it is reported as copied.
@@ -84,8 +85,8 @@ async fn fetch(
         before_round = Some(incoming.have());
         reasons.clear();
         for source in &order.sources {
-            let (back, result) = fetch_from(node, order, source, incoming).await;
-            incoming = back.ok_or("the disk I/O task failed")?;
+            let result;
+            (incoming, result) = fetch_from(node, order, source, incoming).await.ok_or("the disk I/O task failed")?;
             match result {
                 Ok(()) => {}
                 Err(SourceError::Here(error)) => return Err(error.to_string()),
@@ -118,43 +119,32 @@ async fn fetch_from(
     node: &Arc<Node>,
     order: &CopyOrder,
     source: &ReplicaAt,
-    incoming: Incoming,
-) -> (Option<Incoming>, Result<(), SourceError>) {
-    let &CopyOrder { chunk, epoch, len, ref capability, .. } = order;
-    let have = incoming.have();
-    let wanted = Wanted { chunk, epoch, offset: have, len: len - have, capability };
-    let mut recv = match source::request(node, &wanted, source).await {
-        Ok(recv) => recv,
-        Err(error) => return (Some(incoming), Err(error)),
+    mut incoming: Incoming,
+) -> Option<(Incoming, Result<(), SourceError>)> {
+    let (&CopyOrder { chunk, epoch, len, .. }, offset) = (order, incoming.have());
+    let read = DataRequest::Read { chunk, epoch, offset, len: len - offset, capability: order.capability.clone() };
+    let mut recv = match source::request(node, read, source).await {
+        Ok((recv, _)) => recv,
+        Err(error) => return Some((incoming, Err(error))),
     };
-    let mut incoming = incoming;
     loop {
         let (frames, end) = source::receive_frames(&mut recv).await;
-        let written = node.store.blocking(move |store| {
-            let result = store.copy_frames(&mut incoming, &frames);
-            (incoming, result)
-        });
-        let result = match written.await {
-            Ok((back, result)) => {
-                incoming = back;
-                result
-            }
-            Err(error) => return (None, Err(error.into())),
-        };
-        match result {
-            Ok(()) => {}
+        let write = node.store.blocking(move |store| (store.copy_frames(&mut incoming, &frames), incoming));
+        let written;
+        (written, incoming) = write.await.ok()?;
+        let result = match written {
+            Ok(()) => match end {
+                None => continue,
+                Some(Ok(())) if incoming.have() < len => {
+                    Err(SourceError::Bad(format!("the replica ends after {} of {len} bytes", incoming.have())))
+                }
+                Some(result) => result,
+            },
             Err(error @ (StoreError::WrongDigest { .. } | StoreError::NotContiguous { .. } | StoreError::Full(_))) => {
-                return (Some(incoming), Err(SourceError::Bad(error.to_string())));
+                Err(SourceError::Bad(error.to_string()))
             }
-            Err(error) => return (Some(incoming), Err(error.into())),
-        }
-        match end {
-            None => {}
-            Some(Ok(())) if incoming.have() < len => {
-                let short = format!("the replica ends after {} of {len} bytes", incoming.have());
-                return (Some(incoming), Err(SourceError::Bad(short)));
-            }
-            Some(result) => return (Some(incoming), result),
-        }
+            Err(error) => Err(error.into()),
+        };
+        return Some((incoming, result));
     }
 }

@@ -90,7 +90,7 @@ async fn live(config: Config, started: oneshot::Sender<()>, shutdown: Cancellati
     // These tasks have their own tokens, so that they end only when this function cancels them. Otherwise it could
     // mistake a shutdown for a failed task.
     let (accepting, background) = (CancellationToken::new(), CancellationToken::new());
-    let data = Arc::new(DataService::new(node.clone()));
+    let data = Arc::new(DataService { node: node.clone() });
     let service = serve(endpoint.clone(), data.clone(), accepting.clone(), DRAIN);
     let mut service = tokio::spawn(service);
     tasks.spawn(heartbeat::group::run(node.clone(), background.clone()));

@@ -23,7 +23,7 @@ use dfs_proto::WireError;
 use dfs_proto::msg::data::DataRequest;
 use dfs_rpc::trace::{self, TraceId};
 use dfs_rpc::virtual_time::Cost;
-use dfs_rpc::{Connection, Handler, RecvStream, SendStream};
+use dfs_rpc::{Connection, Handler, RecvStream, RpcError, SendStream};
 use tokio::time::Instant;
 use tracing::{Instrument, debug, info_span};
 
@@ -37,13 +37,7 @@ const REQUEST_DEADLINE: Duration = Duration::from_secs(10);
 const IDLE_DEADLINE: Duration = Duration::from_secs(60);
 
 pub struct DataService {
-    node: Arc<Node>,
-}
-
-impl DataService {
-    pub fn new(node: Arc<Node>) -> DataService {
-        DataService { node }
-    }
+    pub node: Arc<Node>,
 }
 
 impl Handler for DataService {
@@ -123,4 +117,9 @@ impl DataService {
             }
         }
     }
+}
+
+/// Waits for a peer, with a deadline.
+pub async fn within<T>(deadline: Duration, work: impl Future<Output = Result<T, RpcError>>) -> Result<T, RpcError> {
+    tokio::time::timeout(deadline, work).await.unwrap_or(Err(RpcError::Timeout(deadline.as_millis())))
 }

@@ -2,16 +2,16 @@
 //!
 //! This module does not verify the frames' digests. Its callers must do that.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_proto::msg::data::{DataRequest, FRAME_HEADER_LEN, ReadReply};
 use dfs_proto::msg::meta::ReplicaAt;
-use dfs_proto::{Capability, ChunkId, Epoch, ErrorKind, FrameHeader, WireError};
+use dfs_proto::{ErrorKind, FrameHeader, WireError};
 use dfs_rpc::{RecvStream, RpcError};
 
 use crate::node::{Node, data_target};
+use crate::serve::within;
 use crate::store::StoreError;
 
 /// A source that sends nothing for this long is abandoned.
@@ -19,16 +19,6 @@ const SOURCE_DEADLINE: Duration = Duration::from_secs(10);
 
 /// The bytes that one call receives. This matches what one call verifies and writes.
 const RECEIVE_BYTES: usize = 1 << 20;
-
-/// A range to request from a source.
-pub struct Wanted<'a> {
-    pub chunk: ChunkId,
-    /// The lowest acceptable epoch.
-    pub epoch: Epoch,
-    pub offset: u32,
-    pub len: u32,
-    pub capability: &'a Capability,
-}
 
 /// Why a source did not deliver the range.
 #[derive(Debug, thiserror::Error)]
@@ -44,34 +34,22 @@ pub enum SourceError {
     Here(#[from] StoreError),
 }
 
-/// Asks a source for the frames that overlap a range. `receive_frames` then receives them.
-pub async fn request(node: &Arc<Node>, wanted: &Wanted<'_>, source: &ReplicaAt) -> Result<RecvStream, SourceError> {
-    request_with_reply(node, wanted, source).await.map(|(recv, _)| recv)
-}
-
-/// As `request`, but also returns the source's description of its replica.
-pub async fn request_with_reply(
-    node: &Arc<Node>,
-    wanted: &Wanted<'_>,
+/// Sends a `DataRequest::Read` to a source, and returns the source's description of its replica. `receive_frames` then
+/// receives the frames that overlap the range.
+pub async fn request(
+    node: &Node,
+    read: DataRequest,
     source: &ReplicaAt,
 ) -> Result<(RecvStream, ReadReply), SourceError> {
     let target = data_target(source);
     let asked = async {
         let (mut send, mut recv) = node.connect(&target).await?.open_bulk().await?;
-        let read = DataRequest::Read {
-            chunk: wanted.chunk,
-            epoch: wanted.epoch,
-            offset: wanted.offset,
-            len: wanted.len,
-            capability: wanted.capability.clone(),
-        };
         send.send(&read).await?;
         send.finish();
         let reply = recv.recv::<Result<ReadReply, WireError>>().await?;
         Ok((recv, reply))
     };
-    let asked: Result<_, RpcError> = within(asked).await;
-    match asked.map_err(SourceError::Away)? {
+    match receive(asked).await? {
         (recv, Ok(reply)) => Ok((recv, reply)),
         (_, Err(error)) if error.kind == ErrorKind::BadReplica => Err(SourceError::Bad(error.message)),
         (_, Err(error)) => Err(SourceError::Away(RpcError::Refused(error))),
@@ -88,9 +66,9 @@ pub async fn receive_frames(recv: &mut RecvStream) -> (Vec<(FrameHeader, Bytes)>
             Ok(Some(header)) => header,
             end => return (frames, Some(end.map(drop))),
         };
-        match within(recv.read_whole(header.len as usize)).await {
+        match receive(recv.read_whole(header.len as usize)).await {
             Ok(data) => frames.push((header, data)),
-            Err(error) => return (frames, Some(Err(SourceError::Away(error)))),
+            Err(error) => return (frames, Some(Err(error))),
         }
         bytes += header.len as usize;
     }
@@ -100,18 +78,13 @@ pub async fn receive_frames(recv: &mut RecvStream) -> (Vec<(FrameHeader, Bytes)>
 /// The header of the next frame, or `None` at the end of the stream.
 pub async fn receive_header(recv: &mut RecvStream) -> Result<Option<FrameHeader>, SourceError> {
     let mut header = [0; FRAME_HEADER_LEN];
-    if !within(recv.read_exact_or_end(&mut header)).await.map_err(SourceError::Away)? {
+    if !receive(recv.read_exact_or_end(&mut header)).await? {
         return Ok(None);
     }
     FrameHeader::from_bytes(&header).map(Some).ok_or_else(|| SourceError::Bad("received an invalid frame".into()))
 }
 
-/// Receives the bytes of a frame.
-pub async fn receive_into(recv: &mut RecvStream, bytes: &mut [u8]) -> Result<(), SourceError> {
-    within(recv.read_exact(bytes)).await.map_err(SourceError::Away)
-}
-
-async fn within<T>(work: impl Future<Output = Result<T, RpcError>>) -> Result<T, RpcError> {
-    let late = || Err(RpcError::Timeout(SOURCE_DEADLINE.as_millis()));
-    tokio::time::timeout(SOURCE_DEADLINE, work).await.unwrap_or_else(|_| late())
+/// Waits for a source, with a deadline.
+pub async fn receive<T>(work: impl Future<Output = Result<T, RpcError>>) -> Result<T, SourceError> {
+    within(SOURCE_DEADLINE, work).await.map_err(SourceError::Away)
 }

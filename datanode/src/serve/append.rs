@@ -14,7 +14,7 @@ use dfs_proto::limits::REPLICATION_MAX;
 use dfs_proto::msg::data::AppendEvent;
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::{Access, Capability, ChunkId, Epoch, ErrorKind, NodeId, PeerIdentity, WireError};
-use dfs_rpc::{RecvStream, RpcError, SendStream};
+use dfs_rpc::{RecvStream, SendStream};
 use futures::future::BoxFuture;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit, mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -25,6 +25,7 @@ use super::backlog::{Backlog, Job, STREAMED_MIN};
 use super::downstream::Downstream;
 use super::intake::{Intake, Item};
 use super::window::{WINDOW_FRAMES, Window};
+use super::within;
 use crate::monitoring::events;
 use crate::node::Node;
 use crate::queues::Client;
@@ -408,9 +409,7 @@ async fn disk<T>(
 }
 
 async fn tell(node: &Arc<Node>, send: &mut SendStream, event: &AppendEvent) -> Result<(), Failure> {
-    let sent = tokio::time::timeout(EVENT_DEADLINE, send.send(event)).await;
-    let late = || Err(RpcError::Timeout(EVENT_DEADLINE.as_millis()));
-    sent.unwrap_or_else(|_| late()).map_err(|error| Failure { node: node.id(), error: error.to_wire() })
+    within(EVENT_DEADLINE, send.send(event)).await.map_err(|error| Failure { node: node.id(), error: error.to_wire() })
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::append::{Failure, Progress, Request, SYNC_DEADLINE, WRITE_DEADLINE};
 use super::intake::{Frames, Item};
+use super::within;
 use crate::node::{Node, data_target};
 use crate::store::StoreError;
 
@@ -98,10 +99,7 @@ impl Downstream {
             Ok((send, recv, event))
         };
         let deadline = DIAL_DEADLINE * request.chain.len() as u32 + WRITE_DEADLINE + allowance;
-        let opened: Result<_, RpcError> = tokio::time::timeout(deadline, opened)
-            .await
-            .unwrap_or_else(|_| Err(RpcError::Timeout(deadline.as_millis())));
-        match opened {
+        match within(deadline, opened).await {
             Ok((send, recv, AppendEvent::Ready)) => {
                 Ok(Some(Downstream { chunk: request.chunk, here: node.id(), next: next.node, send, recv, allowance }))
             }
@@ -163,10 +161,7 @@ async fn forward(
                 }
             }
         }
-        let deadline = SYNC_DEADLINE + allowance;
-        tokio::time::timeout(deadline, send.send_raw_all(&mut pieces))
-            .await
-            .unwrap_or(Err(RpcError::Timeout(deadline.as_millis())))?;
+        within(SYNC_DEADLINE + allowance, send.send_raw_all(&mut pieces)).await?;
         // The frames release their part of the window only here.
         drop(items);
     }

@@ -12,6 +12,7 @@ use dfs_rpc::{RecvStream, RpcError};
 use tokio::time::{Instant, timeout};
 
 use super::window::{Room, Window};
+use super::within;
 
 /// A writer that is idle for this long must seal the chunk and open another. This equals the lifetime of a capability.
 const IDLE_DEADLINE: Duration = Duration::from_secs(600);
@@ -139,6 +140,5 @@ fn malformed(what: &str) -> RpcError {
 }
 
 async fn in_time<T>(work: impl Future<Output = Result<T, RpcError>>) -> Result<T, WireError> {
-    let late = Err(RpcError::Timeout(ITEM_DEADLINE.as_millis()));
-    timeout(ITEM_DEADLINE, work).await.unwrap_or(late).map_err(|error| error.to_wire())
+    within(ITEM_DEADLINE, work).await.map_err(|error| error.to_wire())
 }

@@ -14,8 +14,8 @@ use dfs_rpc::{Handler, LocalListener, LocalStream, RpcError};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, info_span, warn};
 
-use super::DataService;
 use super::same_host::{self, Room, Stranger};
+use super::{DataService, within};
 use crate::monitoring::events;
 use crate::node::Node;
 
@@ -123,8 +123,4 @@ async fn send(
     let mut headers = Vec::with_capacity(frames.len() * FRAME_HEADER_LEN);
     frames.iter().for_each(|frame| headers.extend_from_slice(&frame.to_bytes()));
     stream.send_raw(&headers).await
-}
-
-async fn within<T>(deadline: Duration, work: impl Future<Output = Result<T, RpcError>>) -> Result<T, RpcError> {
-    tokio::time::timeout(deadline, work).await.unwrap_or(Err(RpcError::Timeout(deadline.as_millis())))
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dfs_proto::limits::FRAME_MAX;
+use dfs_proto::msg::data::DataRequest;
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::msg::node::Outcome;
 use dfs_proto::msg::stripes::MemberAt;
@@ -11,7 +12,7 @@ use dfs_proto::{Capability, ChunkId, Epoch, ErrorKind, FrameHeader};
 use dfs_rpc::buffers::Buffer;
 
 use crate::node::Node;
-use crate::source::{self, SourceError, Wanted};
+use crate::source::{self, SourceError};
 use crate::store::{Store, StoreError};
 
 /// Why a member could not be read.
@@ -82,8 +83,8 @@ async fn read_remote(
 ) -> Result<Bytes, SourceError> {
     let Range { chunk, offset, len, .. } = range;
     // A byte of a chunk is written once, so a replica of any epoch has the right one.
-    let wanted = Wanted { chunk, epoch: Epoch::FIRST, offset, len, capability };
-    let (mut recv, reply) = source::request_with_reply(node, &wanted, replica).await?;
+    let read = DataRequest::Read { chunk, epoch: Epoch::FIRST, offset, len, capability: capability.clone() };
+    let (mut recv, reply) = source::request(node, read, replica).await?;
     require_sealed(range, reply.sealed)?;
     // The first and the last frame may reach beyond the range.
     let mut frames = Buffer::with_capacity((len + 2 * FRAME_MAX) as usize);
@@ -91,7 +92,7 @@ async fn read_remote(
     while !verified.is_complete() {
         let header = source::receive_header(&mut recv).await?.ok_or_else(|| verified.too_short())?;
         let bytes = frames.grow(header.len as usize);
-        source::receive_into(&mut recv, bytes).await?;
+        source::receive(recv.read_exact(bytes)).await?;
         verified.add(&header, bytes)?;
     }
     Ok(verified.cut(frames.freeze()))
