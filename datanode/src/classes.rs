@@ -62,7 +62,7 @@ impl Announcer {
 /// Carries out `Order::MoveToClass`. Without an outcome, the leader repeats the order.
 pub async fn move_replica(node: &Arc<Node>, chunk: ChunkId, class: Class) -> Option<Outcome> {
     let (wanted, begun) = (class.clone(), Instant::now());
-    match node.store.blocking(move |store| store.move_to_class(chunk, &wanted)).await.and_then(|moved| moved) {
+    match node.store.blocking(move |store| store.move_to_class(chunk, &wanted)).await.flatten() {
         Ok(Moved::Yes) => {
             info!(%class, "replica moved to its storage class");
             let bytes = node.store.get(chunk).map_or(0, |replica| u64::from(replica.len));

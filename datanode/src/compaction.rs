@@ -87,7 +87,7 @@ async fn make(node: &Arc<Node>, order: CompactionOrder, pacer: &mut Pacer<'_>) -
         Err(error) => warn!(%epoch, %error, "the existing replica is unusable; compacting again"),
     }
     let begin = node.store.blocking(move |store| store.begin_compaction(chunk, epoch, len)).await;
-    let incoming = begin.and_then(|incoming| incoming).map_err(|error| error.to_string())?;
+    let incoming = begin.flatten().map_err(|error| error.to_string())?;
     let framer = Framer::new(chunk, order.pieces.len() as u32, len);
     let mut making = Making { incoming, framer, hasher: blake3::Hasher::new() };
     let sources = Arc::new(Sources { list: order.sources, known: Mutex::default() });
@@ -102,8 +102,7 @@ async fn make(node: &Arc<Node>, order: CompactionOrder, pacer: &mut Pacer<'_>) -
         pacer.rest().await;
     }
     let Making { incoming, hasher, .. } = making;
-    let publish = node.store.blocking(move |store| store.publish(incoming)).await;
-    publish.and_then(|published| published).map_err(|error| error.to_string())?;
+    node.store.blocking(move |store| store.publish(incoming)).await.flatten().map_err(|error| error.to_string())?;
     info!(%epoch, len, "compacted chunk written");
     Ok(short_hash(&hasher))
 }
@@ -126,7 +125,7 @@ async fn write(node: &Arc<Node>, mut making: Making, parts: Vec<Part>) -> Result
         store.copy_frames(&mut making.incoming, &frames)?;
         Ok(making)
     });
-    written.await.and_then(|written| written).map_err(|error: StoreError| error.to_string())
+    written.await.flatten().map_err(|error: StoreError| error.to_string())
 }
 
 /// The first eight bytes of the hash, in little-endian order.

@@ -102,7 +102,7 @@ pub async fn run(node: Arc<Node>, stop: CancellationToken) {
                 tokio::task::consume_budget().await;
                 continue;
             }
-            if let Err(error) = node.store.blocking(move |store| store.compress(chunk)).await.and_then(|done| done) {
+            if let Err(error) = node.store.blocking(move |store| store.compress(chunk)).await.flatten() {
                 debug!(%chunk, %error, "cannot compress the replica");
                 entry.failed = Some(begun);
                 without_space += u64::from(matches!(error, StoreError::NoSpace));

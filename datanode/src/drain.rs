@@ -64,7 +64,7 @@ async fn step(node: &Arc<Node>, told: &mut HashMap<ChunkId, Instant>) {
                 continue;
             }
             let begun = Instant::now();
-            match node.store.blocking(move |store| store.move_replica(chunk)).await.and_then(|moved| moved) {
+            match node.store.blocking(move |store| store.move_replica(chunk)).await.flatten() {
                 Ok(Moved::Yes) => {
                     let bytes = node.store.get(chunk).map_or(0, |replica| u64::from(replica.len));
                     tokio::time::sleep(rest(bytes, BYTES_PER_S).saturating_sub(begun.elapsed())).await;

@@ -300,7 +300,7 @@ async fn seal(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, len: u32) -> Optio
         store.find_put_back(chunk, epoch, len);
         store.seal(chunk, epoch, len)
     });
-    match sealed.await.and_then(|sealed| sealed) {
+    match sealed.await.flatten() {
         Ok(sealed) => {
             debug!(?sealed, %epoch, len, "seal command");
             None
@@ -315,7 +315,7 @@ async fn seal(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, len: u32) -> Optio
 }
 
 async fn delete(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch) -> Option<Outcome> {
-    match node.store.blocking(move |store| store.delete(chunk, epoch)).await.and_then(|deleted| deleted) {
+    match node.store.blocking(move |store| store.delete(chunk, epoch)).await.flatten() {
         Ok(Deleted::Gone) => Some(Outcome::Deleted { chunk, epoch }),
         Ok(Deleted::Outdated) => None,
         Err(error) => {
@@ -350,12 +350,8 @@ async fn end_journal(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, version: u6
     if version < FIRST_RECORD || records.is_empty() {
         return Some(Outcome::JournalEnded { chunk, epoch, records, fault });
     }
-    match node
-        .store
-        .blocking(move |store| store.read_records(chunk, epoch, RecoveredRecords { records, fault }))
-        .await
-        .flatten()
-    {
+    let left = RecoveredRecords { records, fault };
+    match node.store.blocking(move |store| store.read_records(chunk, epoch, left)).await.flatten() {
         Ok(records) => node.outcomes.push_records(records),
         Err(error) => warn!(%error, "cannot read the journal's records"),
     }

@@ -76,7 +76,7 @@ async fn fetch(
         Some(class) => store.begin_copy_to(class, chunk, epoch, len),
         None => store.begin_copy(chunk, epoch, len),
     });
-    let mut incoming = begin.await.and_then(|incoming| incoming).map_err(|error| error.to_string())?;
+    let mut incoming = begin.await.flatten().map_err(|error| error.to_string())?;
     let mut reasons = Vec::new();
     // This datanode is a source too if every replica is damaged. The loop repeats as long as a round makes progress,
     // because a source that is damaged in one place may be intact in the next.
@@ -109,8 +109,7 @@ async fn fetch(
     if incoming.have() < len {
         return Err(if reasons.is_empty() { "no source replica".into() } else { reasons.join("; ") });
     }
-    let publish = node.store.blocking(move |store| store.publish(incoming)).await;
-    publish.and_then(|published| published).map_err(|error| error.to_string())
+    node.store.blocking(move |store| store.publish(incoming)).await.flatten().map_err(|error| error.to_string())
 }
 
 /// Fetches the rest of the copy from one source. Returns the copy with the frames received, or `None` if the thread

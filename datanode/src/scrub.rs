@@ -253,14 +253,9 @@ pub async fn verify(node: &Arc<Node>, chunk: ChunkId, speed: Speed) -> Result<Ve
     let mut pacer = Pacer::new(&node.clients, Duration::MAX);
     let mut verification = node.store.blocking(move |store| store.begin_verification(chunk)).await??;
     loop {
-        let (back, more) = node
-            .store
-            .blocking(move |store| {
-                let more = store.step_verification(&mut verification);
-                (verification, more)
-            })
-            .await?;
-        verification = back;
+        let step = node.store.blocking(move |store| (store.step_verification(&mut verification), verification));
+        let more;
+        (more, verification) = step.await?;
         match speed {
             // Also after the last batch, which is the only one of a small replica.
             Speed::Paced => pacer.rest().await,

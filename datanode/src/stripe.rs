@@ -105,22 +105,21 @@ async fn make(
     let len = ticket.layout.members[at].len;
     let mut members = Members::new(node, ticket).map_err(|error| error.message)?;
     let begin = node.store.blocking(move |store| store.begin_copy(chunk, epoch, len)).await;
-    let incoming = begin.and_then(|incoming| incoming).map_err(|error| error.to_string())?;
+    let incoming = begin.flatten().map_err(|error| error.to_string())?;
     let mut making = (incoming, blake3::Hasher::new());
     let mut decoded = Bytes::new();
     for offset in (0..len).step_by(WINDOW as usize) {
         // One window is written while the next is decoded.
-        let next = members.decode(at, offset, WINDOW.min(len - offset));
+        let next = members.decode(at, &[], offset, WINDOW.min(len - offset));
         let (written, next) = tokio::join!(write(node, making, decoded), next);
-        (making, decoded) = (written?, next.map_err(|error| error.message)?);
+        (making, decoded) = (written?, next.map_err(|error| error.message)?.0);
         pacer.rest().await;
     }
     let (incoming, hasher) = write(node, making, decoded).await?;
     if hash.is_some_and(|hash| hash != short_hash(&hasher)) {
         return Err("the decoded bytes do not have the hash that the stripe recorded".into());
     }
-    let publish = node.store.blocking(move |store| store.publish(incoming)).await;
-    publish.and_then(|published| published).map_err(|error| error.to_string())?;
+    node.store.blocking(move |store| store.publish(incoming)).await.flatten().map_err(|error| error.to_string())?;
     events::TOTALS.written_bytes.increment(len.into());
     node.meter.add(Load { operations: 1, written_bytes: len.into(), ..Load::default() });
     Ok(())
@@ -140,7 +139,7 @@ async fn write(node: &Arc<Node>, making: Making, bytes: Bytes) -> Result<Making,
         store.copy_frames(&mut incoming, &frames)?;
         Ok((incoming, hasher))
     });
-    written.await.and_then(|written| written).map_err(|error: StoreError| error.to_string())
+    written.await.flatten().map_err(|error: StoreError| error.to_string())
 }
 
 /// Cuts the bytes of a chunk from `offset` on into frames.

@@ -12,13 +12,14 @@ use std::sync::Arc;
 use dfs_proto::limits::NAMENODES_MAX;
 use dfs_proto::msg::group::{GroupReply, GroupRequest, GroupStatus};
 use dfs_proto::msg::groups::GroupId;
-use dfs_rpc::{Connection, call_namenode, small_file};
+use dfs_rpc::{Connection, call_namenode};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use crate::config::{Config, NamenodeAddr};
+use crate::credentials::replace_file;
 use crate::node::Node;
 
 /// The datanode asks the leader for the members once in this many heartbeats.
@@ -95,20 +96,16 @@ pub async fn update(node: &Node, group: GroupId, change: impl FnOnce(&[NamenodeA
     });
     if changed {
         info!(namenodes = members.len(), "namenode membership changed");
-        let config = node.config.clone();
         // If saving fails, the datanode learns the list again after its next start.
-        let _ = tokio::task::spawn_blocking(move || {
-            if let Err(error) = keep(&path(&config), members) {
-                warn!(%error, "cannot save the list of namenodes");
-            }
-        })
-        .await;
+        if let Err(error) = keep(&path(&node.config), members).await {
+            warn!(%error, "cannot save the list of namenodes");
+        }
     }
 }
 
-fn keep(path: &Path, namenodes: Vec<NamenodeAddr>) -> anyhow::Result<()> {
+async fn keep(path: &Path, namenodes: Vec<NamenodeAddr>) -> anyhow::Result<()> {
     let text = toml::to_string(&Learnt { namenodes })?;
-    Ok(small_file::replace(path, text, 0o666)?)
+    Ok(replace_file(path, text).await?)
 }
 
 /// Sends heartbeats to all namenodes until `stop`, and then a last one to each that announces the shutdown.
@@ -198,11 +195,11 @@ mod tests {
         assert_eq!(after(&known, &moved), Some(known));
     }
 
-    #[test]
-    fn what_was_learnt_is_found_again_beside_what_is_configured() {
+    #[tokio::test]
+    async fn what_was_learnt_is_found_again_beside_what_is_configured() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join(FILE);
-        keep(&path, after(&[], &status(1, &[2, 4])).unwrap()).unwrap();
+        keep(&path, after(&[], &status(1, &[2, 4])).unwrap()).await.unwrap();
         let learnt: Learnt = toml::from_str(&std::fs::read_to_string(&path).unwrap()).unwrap();
         assert_eq!(learnt.namenodes.iter().map(|namenode| namenode.id.0).collect::<Vec<_>>(), [2, 4]);
     }

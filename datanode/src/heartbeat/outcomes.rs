@@ -61,8 +61,7 @@ impl Outcomes {
         | Outcome::StripeChecked { fault: Some(reason), .. }
         | Outcome::JournalEnded { fault: Some(reason), .. } = &mut outcome
         {
-            let end = (0..=REASON_MAX.min(reason.len())).rev().find(|end| reason.is_char_boundary(*end));
-            reason.truncate(end.unwrap_or(0));
+            reason.truncate(reason.floor_char_boundary(REASON_MAX));
         }
         let mut queue = self.queue.lock();
         if queue.pending.iter().any(|(_, waiting)| *waiting == outcome) {
@@ -105,9 +104,7 @@ impl Outcomes {
     pub fn acknowledged(&self, number: u64) {
         let mut queue = self.queue.lock();
         queue.acknowledged = queue.acknowledged.max(number);
-        while queue.pending.front().is_some_and(|(waiting, _)| *waiting <= number) {
-            queue.pending.pop_front();
-        }
+        while queue.pending.pop_front_if(|(waiting, _)| *waiting <= number).is_some() {}
     }
 }
 

@@ -402,7 +402,7 @@ async fn disk<T>(
 ) -> Result<T, Failure> {
     let error = match tokio::time::timeout(deadline, work).await {
         Ok(Ok(Ok(value))) => return Ok(value),
-        Ok(Ok(Err(error)) | Err(error)) => error.to_wire(),
+        Ok(Ok(Err(error)) | Err(error)) => error.into(),
         Err(_) => WireError::new(ErrorKind::Timeout, format!("the disk took more than {} ms", deadline.as_millis())),
     };
     Err(Failure { node, error })

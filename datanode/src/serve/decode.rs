@@ -75,7 +75,7 @@ async fn stream(
             Lookup::Missing(missing) => {
                 let others =
                     if node.prefetched.wants(len.min(WINDOW)) { members.lost_after(at, start) } else { Vec::new() };
-                let (decoded, others) = members.decode_with(at, &others, start, missing).await?;
+                let (decoded, others) = members.decode(at, &others, start, missing).await?;
                 others.into_iter().for_each(|(other, bytes)| node.prefetched.insert(other, start, bytes));
                 decoded
             }
@@ -87,7 +87,7 @@ async fn stream(
             let reply = Ok::<ReadReply, WireError>(ReadReply { len: total, sealed: true });
             pieces.push(framed(&reply).map_err(|error| lost(error.to_string()))?);
         }
-        for (header, bytes) in frames.await.map_err(|error| error.to_wire())? {
+        for (header, bytes) in frames.await? {
             pieces.extend([Bytes::copy_from_slice(&header.to_bytes()), bytes]);
         }
         *has_replied = true;

@@ -75,7 +75,7 @@ impl Owed {
         let Some((header, _)) = self.frames.lock().iter().filter_map(Weak::upgrade).find_map(wrong_in) else {
             return failure;
         };
-        Failure { node: here, error: StoreError::WrongDigest { chunk, offset: header.offset }.to_wire() }
+        Failure { node: here, error: StoreError::WrongDigest { chunk, offset: header.offset }.into() }
     }
 }
 

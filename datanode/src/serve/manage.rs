@@ -59,8 +59,7 @@ async fn answer(node: &Arc<Node>, connection: &Connection, request: Manage) -> R
             Ok(ManageReply::Replicas(node.store.describe(&chunks)))
         }
         Manage::EmptyTrash => {
-            let emptied = node.store.blocking(|store| store.empty_trash()).await;
-            let freed_bytes = emptied.and_then(|emptied| emptied).map_err(|error| error.to_wire())?;
+            let freed_bytes = node.store.blocking(|store| store.empty_trash()).await??;
             info!(target: "audit", %peer, freed_bytes, "trash emptied");
             Ok(ManageReply::TrashEmptied { freed_bytes })
         }
@@ -72,14 +71,10 @@ async fn answer(node: &Arc<Node>, connection: &Connection, request: Manage) -> R
             probe.disks.iter_mut().zip(volumes).for_each(|(disk, volume)| disk.path = volume.display().to_string());
             Ok(ManageReply::Probe(probe))
         }
-        Manage::Encryption => node
-            .store
-            .blocking(|store| ManageReply::Encryption(store.protections()))
-            .await
-            .map_err(|error| error.to_wire()),
+        Manage::Encryption => Ok(ManageReply::Encryption(node.store.blocking(|store| store.protections()).await?)),
         Manage::SameFileSystem { path } => {
-            let others = node.store.blocking(move |store| store.on_same_file_system(&PathBuf::from(path))).await;
-            others.map(ManageReply::Volumes).map_err(|error| error.to_wire())
+            let others = node.store.blocking(move |store| store.on_same_file_system(&PathBuf::from(path))).await?;
+            Ok(ManageReply::Volumes(others))
         }
         Manage::AddVolume { path } => {
             info!(target: "audit", %peer, path, "adding a volume");
@@ -90,8 +85,8 @@ async fn answer(node: &Arc<Node>, connection: &Connection, request: Manage) -> R
                 return Err(WireError::new(ErrorKind::InvalidArgument, "the storage class is invalid"));
             }
             info!(target: "audit", %peer, path, class = class.as_ref().map(|class| class.as_str()), "setting the class of a volume");
-            let labelled = node.store.blocking(move |store| store.label_volume(&PathBuf::from(path), class)).await;
-            labelled.map_err(|error| error.to_wire())?.map_err(|error| refusal(&error))?;
+            let labelled = node.store.blocking(move |store| store.label_volume(&PathBuf::from(path), class));
+            labelled.await?.map_err(refusal)?;
             Ok(ManageReply::Done)
         }
         Manage::ReplaceVolume { path } => {
@@ -100,9 +95,7 @@ async fn answer(node: &Arc<Node>, connection: &Connection, request: Manage) -> R
         }
         Manage::DrainVolume { path } => {
             info!(target: "audit", %peer, path, "draining a volume");
-            let dir = PathBuf::from(path);
-            let begun = node.store.blocking(move |store| store.drain_volume(&dir)).await;
-            begun.map_err(|error| error.to_wire())?.map_err(|error| refusal(&error))?;
+            node.store.blocking(move |store| store.drain_volume(&PathBuf::from(path))).await?.map_err(refusal)?;
             Ok(ManageReply::Done)
         }
     }
@@ -114,7 +107,7 @@ async fn added(node: &Arc<Node>, dir: PathBuf, replaces: bool) -> Result<ManageR
         true => store.replace_volume(&config, &dir),
         false => store.add_volume(&config, &dir),
     });
-    let number = opened.await.map_err(|error| error.to_wire())?.map_err(|error| refusal(&error))?;
+    let number = opened.await?.map_err(refusal)?;
     // The volume's replicas appear in the digests as the scan finds them.
     if let Some(number) = number {
         let store = node.store.clone();
@@ -123,8 +116,8 @@ async fn added(node: &Arc<Node>, dir: PathBuf, replaces: bool) -> Result<ManageR
     Ok(ManageReply::Done)
 }
 
-fn refusal(error: &VolumeError) -> WireError {
-    let kind = match error {
+fn refusal(error: VolumeError) -> WireError {
+    let kind = match &error {
         VolumeError::Relative(_) | VolumeError::ClassConfigured(..) => ErrorKind::InvalidArgument,
         VolumeError::Unknown(_) | VolumeError::Missing(_) => ErrorKind::NotFound,
         VolumeError::InUse(_) => ErrorKind::Exists,

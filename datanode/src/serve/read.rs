@@ -158,7 +158,7 @@ async fn serve_chunk(
         let memory = memory.ok_or_else(|| WireError::new(ErrorKind::Unavailable, "too many concurrent reads"))?;
         let (records, first) = open(node, client, request).await.map_err(|error| {
             suspect(node, request, &error);
-            error.to_wire()
+            WireError::from(error)
         })?;
         Ok((memory, records, first))
     };

@@ -84,9 +84,11 @@ impl StoreError {
             StoreError::VolumeFailed { .. } | StoreError::Io { .. } => ErrorKind::Internal,
         }
     }
+}
 
-    pub fn to_wire(&self) -> WireError {
-        WireError::new(self.kind(), self.to_string())
+impl From<StoreError> for WireError {
+    fn from(error: StoreError) -> WireError {
+        WireError::new(error.kind(), error.to_string())
     }
 }
 

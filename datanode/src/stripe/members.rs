@@ -69,14 +69,6 @@ impl Members {
         Ok(window)
     }
 
-    /// A range of the member `wanted`, from any others that suffice.
-    ///
-    /// # Errors
-    /// `Corrupt` if too many members are damaged in this range, and `Unavailable` if some may still come back.
-    pub async fn decode(&mut self, wanted: usize, offset: u32, len: u32) -> Result<Bytes, WireError> {
-        self.decode_with(wanted, &[], offset, len).await.map(|(bytes, _)| bytes)
-    }
-
     /// The lost data members that reach beyond `offset`, and that a sequential reader comes to after the member `at`.
     /// A file's chunks are allocated in the order of their IDs.
     pub fn lost_after(&self, at: usize, offset: u32) -> Vec<usize> {
@@ -85,8 +77,12 @@ impl Members {
         (0..self.layout.code().data).filter(is_next).filter(|other| members[*other].replicas.is_empty()).collect()
     }
 
-    /// As `decode`. From the same reads it also decodes what the members `others` have of the range, if it can.
-    pub async fn decode_with(
+    /// A range of the member `wanted`, from any members that suffice. From the same reads it also decodes what the
+    /// members `others` have of the range, if it can.
+    ///
+    /// # Errors
+    /// `Corrupt` if too many members are damaged in this range, and `Unavailable` if some may still come back.
+    pub async fn decode(
         &mut self,
         wanted: usize,
         others: &[usize],
@@ -139,8 +135,7 @@ impl Members {
             let others = others.into_iter().map(|(at, chunk, len)| decode(at, len).map(|bytes| (chunk, bytes)));
             Ok::<_, CodeError>((decode(wanted, len)?, others.collect::<Result<Vec<_>, CodeError>>()?))
         });
-        let decoded = decoded.await.map_err(|error| error.to_wire())?;
-        decoded.map_err(|error| WireError::new(ErrorKind::Internal, error.to_string()))
+        decoded.await?.map_err(|error| WireError::new(ErrorKind::Internal, error.to_string()))
     }
 
     fn admit_hedge(&self, bytes: u32, last_request: Instant) -> bool {
