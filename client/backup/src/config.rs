@@ -19,6 +19,7 @@ pub struct Config {
     /// The public keys that can decrypt the backups. Commands that write need them, and the others check
     /// signatures with them.
     pub recipients: Vec<String>,
+    pub secret: Option<SigningSecret>,
 }
 
 /// The file's `signing_secret`.
@@ -28,12 +29,6 @@ impl SigningSecret {
     pub fn generate() -> SigningSecret {
         SigningSecret(format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>()))
     }
-}
-
-/// All that the file says. `Config` is released, and cannot grow.
-pub struct Access {
-    pub config: Config,
-    pub secret: Option<SigningSecret>,
 }
 
 pub enum Location {
@@ -64,22 +59,12 @@ struct File {
 
 impl Config {
     pub fn load(path: &Path) -> Result<Config> {
-        Access::load(path).map(|access| access.config)
-    }
-
-    pub fn parse(text: &str, dir: &Path) -> Result<Config> {
-        Access::parse(text, dir).map(|access| access.config)
-    }
-}
-
-impl Access {
-    pub fn load(path: &Path) -> Result<Access> {
         let dir = path.parent().unwrap_or(Path::new(""));
-        Access::parse(&read_text(path)?, dir).map_err(|error| error.context(path.display()))
+        Config::parse(&read_text(path)?, dir).map_err(|error| error.context(path.display()))
     }
 
     /// Relative paths begin at `dir`.
-    pub fn parse(text: &str, dir: &Path) -> Result<Access> {
+    pub fn parse(text: &str, dir: &Path) -> Result<Config> {
         // The full error would quote the line, which can hold the secret.
         let File { location, recipients, signing_secret, s3 } = toml::from_str(text).map_err(|error| {
             let line =
@@ -109,7 +94,7 @@ impl Access {
         if signing_secret.as_ref().is_some_and(|secret| secret.len() < SECRET_BYTES_MIN) {
             return Err(invalid(format!("`signing_secret` needs at least {SECRET_BYTES_MIN} random characters")));
         }
-        Ok(Access { config: Config { location, recipients }, secret: signing_secret.map(SigningSecret) })
+        Ok(Config { location, recipients, secret: signing_secret.map(SigningSecret) })
     }
 }
 

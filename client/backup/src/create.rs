@@ -1,7 +1,6 @@
 //! A run of a backup: `FORMAT.md`, sections 2 and 3.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
 use dfs_client::api::full_backup::{read_chunk, record_run};
@@ -10,9 +9,9 @@ use dfs_client::api::junctions;
 use dfs_client::api::time::ClusterTime;
 use dfs_client::{Dfs, Error, ErrorKind, Result};
 use dfs_namenode::backup::Stored;
+use dfs_proto::ClusterId;
 use dfs_proto::msg::backup::BackupManifest;
 use dfs_proto::msg::groups::GroupId;
-use dfs_proto::{ClusterId, NodeId};
 use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use tracing::{info, warn};
@@ -31,20 +30,9 @@ const ATTEMPTS: usize = 3;
 
 /// A backup whose metadata is stored, and whose chunks are pinned.
 pub struct Pinned {
-    manifest: Manifest,
+    /// The caller may set its `authority` and its `disks`.
+    pub manifest: Manifest,
     groups: Vec<Exported>,
-}
-
-impl Pinned {
-    pub fn with_authority(mut self, generation: Option<u32>) -> Pinned {
-        self.manifest.authority = generation;
-        self
-    }
-
-    pub fn with_disks(mut self, disks: BTreeMap<NodeId, Vec<PathBuf>>) -> Pinned {
-        self.manifest.disks = disks;
-        self
-    }
 }
 
 impl Lock {

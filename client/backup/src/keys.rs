@@ -19,13 +19,9 @@ pub struct SavedKeys {
 }
 
 impl Repository {
-    /// Stores an archive of the cluster's directory, and reads it back.
-    pub async fn save_keys(&self, cluster: ClusterId, authority: Option<u32>, archive: Bytes) -> Result<()> {
-        self.save_keys_of(cluster, authority, None, archive).await
-    }
-
-    /// Also records which nodes the archive has, for commands that cannot decrypt it.
-    pub async fn save_keys_of(
+    /// Stores an archive of the cluster's directory, and reads it back. It also records which `nodes` the archive has,
+    /// for commands that cannot decrypt it.
+    pub async fn save_keys(
         &self,
         cluster: ClusterId,
         authority: Option<u32>,

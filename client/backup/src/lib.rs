@@ -37,11 +37,9 @@ use dfs_client::{Error, ErrorKind, Result};
 use tokio_util::task::AbortOnDropHandle;
 
 pub use archive::Archive;
-pub use config::{Access, SigningSecret};
-pub use config::{Config, Location};
+pub use config::{Config, Location, SigningSecret};
 pub use create::Pinned;
-pub use crypto::Identity;
-pub use crypto::ObjectKey;
+pub use crypto::{Identity, ObjectKey};
 pub use format::Manifest;
 pub use key_service::KeyService;
 pub use keys::{KEYS_BYTES_MAX, SavedKeys};

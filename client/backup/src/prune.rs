@@ -28,13 +28,9 @@ struct Kept {
 }
 
 impl Lock {
-    /// Keeps the newest `keep` backups. `new` is always among them.
-    pub async fn rotate(&self, new: &str, keep: usize) -> Result<Pruned> {
-        self.rotate_since(new, keep, None).await
-    }
-
-    /// As `rotate`, but leaves the backups from before the cluster was `formed`: they hold a lost cluster with the same ID.
-    pub async fn rotate_since(&self, new: &str, keep: usize, formed: Option<Timestamp>) -> Result<Pruned> {
+    /// Keeps the newest `keep` backups. `new` is always among them. It also leaves the backups from before the cluster
+    /// was `formed`: they hold a lost cluster with the same ID.
+    pub async fn rotate(&self, new: &str, keep: usize, formed: Option<Timestamp>) -> Result<Pruned> {
         let mut others = Vec::new();
         for (name, key) in self.repository.backups().await? {
             let is_spared = match self.repository.read_manifest(&key).await {

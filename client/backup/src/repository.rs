@@ -30,10 +30,6 @@ pub struct Repository {
 impl Repository {
     /// Creates a repository in an empty folder or prefix.
     pub async fn init(config: &Config, cluster: ClusterId) -> Result<()> {
-        Repository::init_with(config, None, cluster).await
-    }
-
-    pub async fn init_with(config: &Config, secret: Option<&SigningSecret>, cluster: ClusterId) -> Result<()> {
         let (location, recipients) = (&config.location, Recipients::parse(&config.recipients)?.names());
         if recipients.is_empty() {
             return Err(invalid("`recipients` is empty").with_hint("`dfs backup full keygen FILE` creates a key"));
@@ -53,25 +49,17 @@ impl Repository {
             return Err(Error::new(ErrorKind::NotEmpty, format!("{location} is not empty")));
         }
         let mut header = Header {
-            format: if secret.is_some() { FORMAT } else { 2 },
+            format: if config.secret.is_some() { FORMAT } else { 2 },
             id: format!("{:016x}", rand::random::<u64>()),
             cluster: cluster.to_string(),
             recipients: Vec::new(),
             fingerprint: String::new(),
         };
-        header.fingerprint = Signer::new(&header, &recipients, secret).fingerprint();
+        header.fingerprint = Signer::new(&header, &recipients, config.secret.as_ref()).fingerprint();
         store.put(HEADER, serde_json::to_vec_pretty(&header).map_err(failed)?.into()).await
     }
 
     pub async fn open(config: &Config, throttle: Option<Throttle>) -> Result<Repository> {
-        Repository::open_with(config, None, throttle).await
-    }
-
-    pub async fn open_with(
-        config: &Config,
-        secret: Option<&SigningSecret>,
-        throttle: Option<Throttle>,
-    ) -> Result<Repository> {
         let (location, recipients) = (&config.location, Arc::new(Recipients::parse(&config.recipients)?));
         let absent = || {
             Error::new(ErrorKind::NotFound, format!("there is no repository at {location}")).with_hint(
@@ -92,7 +80,7 @@ impl Repository {
             ));
         }
         let header: Header = serde_json::from_value(header).map_err(unreadable)?;
-        let signer = signer_of(&header, &recipients.names(), secret)?;
+        let signer = signer_of(&header, &recipients.names(), config.secret.as_ref())?;
         Ok(Repository { store, header: Arc::new(header), recipients, signer })
     }
 

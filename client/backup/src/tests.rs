@@ -13,7 +13,7 @@ use crate::format::{Entry, Key, METADATA, PIECE_BYTES, Piece};
 const CLUSTER: ClusterId = ClusterId([1; 16]);
 
 fn folder(dir: &TempDir) -> Config {
-    Config { location: Location::Folder(dir.path().into()), recipients: vec![Identity::generate().1] }
+    Config { location: Location::Folder(dir.path().into()), recipients: vec![Identity::generate().1], secret: None }
 }
 
 async fn locked() -> (TempDir, Lock) {
@@ -113,7 +113,7 @@ async fn the_store_can_forge_neither_a_backup_nor_a_piece_nor_the_header() {
     }
     assert_eq!(repository.manifest(None).await.unwrap().name, "a");
     assert!(!reusable(repository.list("data/1").await.unwrap(), &["run".into()].into()).contains_key(&piece));
-    assert!(lock.rotate("a", 1).await.unwrap().backups.is_empty());
+    assert!(lock.rotate("a", 1, None).await.unwrap().backups.is_empty());
     verify(&lock, "a").await.unwrap();
 
     // Format 1 has no signatures, but names the recipients, which the store does not know.
@@ -134,7 +134,7 @@ async fn pruning_leaves_exactly_the_kept_backups_and_foreign_files() {
     back_up(&lock, "c", &[3, 4]).await.unwrap();
     fs::write(&notes, "").unwrap();
     fs::write(dir.path().join(Key::of("data/1", "partial", b"") + "#1"), "").unwrap();
-    assert_eq!(lock.rotate("a", 2).await.unwrap().backups, ["c", "b"]);
+    assert_eq!(lock.rotate("a", 2, None).await.unwrap().backups, ["c", "b"]);
     assert_eq!(objects(dir.path()), kept);
     assert!(notes.exists());
 }
@@ -148,7 +148,7 @@ async fn only_backups_of_the_previous_release_are_ordered_by_the_time_of_the_lea
         lock.commit(&Manifest { name, taken, ordered: false, ..newest.clone() }).await.unwrap();
     }
     assert_eq!(lock.repository.manifest(None).await.unwrap().name, "d");
-    assert_eq!(lock.rotate("d", 2).await.unwrap().backups, ["a", "c"]);
+    assert_eq!(lock.rotate("d", 2, None).await.unwrap().backups, ["a", "c"]);
 }
 
 #[tokio::test]
@@ -157,7 +157,7 @@ async fn an_unreadable_kept_backup_prevents_all_pruning() {
     back_up(&lock, "a", &[1]).await.unwrap();
     fs::write(dir.path().join(&back_up(&lock, "b", &[2]).await.unwrap().indexes[&2]), "").unwrap();
     let before = objects(dir.path());
-    assert!(lock.rotate("b", 1).await.unwrap_err().message.contains("nothing was pruned"));
+    assert!(lock.rotate("b", 1, None).await.unwrap_err().message.contains("nothing was pruned"));
     assert_eq!(objects(dir.path()), before);
     lock.remove(vec!["b".into()]).await.unwrap();
     verify(&lock, "a").await.unwrap();
@@ -190,9 +190,14 @@ async fn other_clusters_keys_and_formats_are_refused() {
     let (dir, lock) = locked().await;
     let repository = &lock.repository;
     assert!(
-        repository.save_keys(ClusterId([2; 16]), None, "keys".into()).await.unwrap_err().message.contains("belongs to")
+        repository
+            .save_keys(ClusterId([2; 16]), None, None, "keys".into())
+            .await
+            .unwrap_err()
+            .message
+            .contains("belongs to")
     );
-    repository.save_keys(CLUSTER, None, "keys".into()).await.unwrap();
+    repository.save_keys(CLUSTER, None, None, "keys".into()).await.unwrap();
     let stranger = Identity::parse(&Identity::generate().0).unwrap();
     assert_eq!(repository.load_keys(&stranger).await.unwrap_err().kind, ErrorKind::AccessDenied);
     assert!(Repository::open(&folder(&dir), None).await.err().unwrap().message.contains("`recipients` differs"));
@@ -249,7 +254,7 @@ async fn the_machines_of_a_restore_can_read_the_backup_but_no_saved_keys() {
     Repository::init(&config, CLUSTER).await.unwrap();
     let (repository, identity) = (Repository::open(&config, None).await.unwrap(), Identity::parse(&secret).unwrap());
     for archive in ["older", "newer"] {
-        repository.save_keys(CLUSTER, None, archive.into()).await.unwrap();
+        repository.save_keys(CLUSTER, None, None, archive.into()).await.unwrap();
     }
     let rows = bytes::Bytes::from(vec![7; 100_000]);
     let part = repository.write_encrypted(METADATA, "a_0", vec![rows.clone()]).await.unwrap();

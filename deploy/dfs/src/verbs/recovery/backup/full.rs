@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use dfs_backup::{Access, Archive, Depth, Identity, Manifest, Progress, Pruned, Repository, Throttle};
+use dfs_backup::{Archive, Config, Depth, Identity, Manifest, Progress, Pruned, Repository, Throttle};
 use dfs_cli::context::Context;
 use dfs_cli::error::{Failure, Result, Tally};
 use dfs_cli::path::DfsPath;
@@ -146,16 +146,15 @@ struct Limit {
 }
 
 impl Repo {
-    pub fn access(&self) -> Result<Access> {
-        Access::load(&self.repository)
+    pub fn access(&self) -> Result<Config> {
+        Config::load(&self.repository)
             .map_err(|error| Failure::usage(error.message).hint("`dfs backup full --help` shows the file's format"))
     }
 
     pub async fn open(&self, context: &Context, bytes_per_s: Option<u64>) -> Result<Repository> {
         let pace = bytes_per_s.filter(|rate| *rate > 0).map(|rate| Pace::new(rate, Instant::now()));
         let throttle = pace.map(|pace| Arc::new(move |bytes| pace.reserve(bytes, Instant::now())) as Throttle);
-        let Access { config, secret } = self.access()?;
-        let repository = Repository::open_with(&config, secret.as_ref(), throttle).await?;
+        let repository = Repository::open(&self.access()?, throttle).await?;
         if let Some(reason) = repository.unverified() {
             context.out.warning(reason);
         }

@@ -7,7 +7,7 @@ use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::Path;
 
 use bytes::{Buf, Bytes};
-use dfs_backup::{Access, Identity, Location, ObjectKey, Repository};
+use dfs_backup::{Config, Identity, Location, ObjectKey, Repository};
 use dfs_cli::context::Context;
 use dfs_cli::error::{Failure, Result};
 use dfs_cli::text::escape;
@@ -117,7 +117,7 @@ async fn open(access: &RepositoryAccess, restore: &Restore, identity: Identity) 
     };
     let roots = access.s3_roots.as_ref().map(in_memory).transpose();
     let roots = roots.map_err(|error| Failure::io("cannot keep the S3 server's certificates", &error))?;
-    let Access { mut config, .. } = Access::parse(&access.config, &access.dir)?;
+    let mut config = Config { secret: None, ..Config::parse(&access.config, &access.dir)? };
     let hint = match &mut config.location {
         Location::Bucket { s3, .. } => {
             s3.ca_file = roots.as_ref().map(|file| format!("/proc/self/fd/{}", file.as_raw_fd()).into());

@@ -38,11 +38,11 @@ pub struct Offsite {
 impl Offsite {
     pub async fn new() -> Result<Offsite> {
         let (dir, (secret, public)) = (TempDir::new_in("/dev/shm")?, Identity::generate());
-        let config = Config { location: Location::Folder(dir.path().into()), recipients: vec![public] };
-        let signing = SigningSecret::generate();
-        Repository::init_with(&config, Some(&signing), CLUSTER).await?;
-        let (repository, identity) =
-            (Repository::open_with(&config, Some(&signing), None).await?, Identity::parse(&secret)?);
+        let signing = Some(SigningSecret::generate());
+        let config =
+            Config { location: Location::Folder(dir.path().into()), recipients: vec![public], secret: signing };
+        Repository::init(&config, CLUSTER).await?;
+        let (repository, identity) = (Repository::open(&config, None).await?, Identity::parse(&secret)?);
         Ok(Offsite { repository, identity, backups: Vec::new(), running: None, _dir: dir })
     }
 }
@@ -63,7 +63,7 @@ impl World {
         let progress = Progress::default();
         let new = lock.finish(&self.bed.observer, pinned, false, &progress).await.context("finish a full backup")?;
         info!("{} uploaded {} of {} bytes", new.name, progress.transferred_bytes.load(Ordering::Relaxed), new.bytes);
-        let removed = lock.rotate(&new.name, KEPT).await?.backups;
+        let removed = lock.rotate(&new.name, KEPT, None).await?.backups;
         lock.release().await;
         backups.push((new.name, state));
         let expired: Vec<_> = backups.drain(..backups.len().saturating_sub(KEPT)).map(|(name, _)| name).collect();

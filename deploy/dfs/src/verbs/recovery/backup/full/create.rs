@@ -55,13 +55,13 @@ pub async fn run(context: &Context, args: Args) -> Result {
 async fn back_up(context: &Context, args: &Args, lock: &Lock, dfs: &Dfs, config: &ClusterConfig) -> Result<Manifest> {
     let counts = Progress::default();
     let work = async {
-        let pinned = lock.begin(dfs, config.cluster, args.late.allow_late).await?;
-        let pinned = pinned.with_authority(keys::oldest_authority(config));
-        let disks = disk_list::ask(dfs).await.unwrap_or_else(|failure| {
+        let mut pinned = lock.begin(dfs, config.cluster, args.late.allow_late).await?;
+        pinned.manifest.authority = keys::oldest_authority(config);
+        pinned.manifest.disks = disk_list::ask(dfs).await.unwrap_or_else(|failure| {
             context.out.warning(format!("cannot record the datanodes' disks for a restore: {failure}"));
             DiskList::new()
         });
-        lock.finish(dfs, pinned.with_disks(disks), args.verify, &counts).await
+        lock.finish(dfs, pinned, args.verify, &counts).await
     };
     let manifest = progress::show(context, &counts, work).await?;
     let uploaded_bytes = counts.transferred_bytes.load(Ordering::Relaxed);
@@ -83,7 +83,7 @@ async fn back_up(context: &Context, args: &Args, lock: &Lock, dfs: &Dfs, config:
         return Ok(manifest);
     }
     let formed = crate::verbs::recovery::backup::create::formed(dfs).await?;
-    let rotation = lock.rotate_since(&manifest.name, args.keep.map_or(usize::MAX, |keep| keep as usize), Some(formed));
+    let rotation = lock.rotate(&manifest.name, args.keep.map_or(usize::MAX, |keep| keep as usize), Some(formed));
     super::note_pruned(context, &progress::show(context, &Progress::default(), rotation).await?);
     Ok(manifest)
 }

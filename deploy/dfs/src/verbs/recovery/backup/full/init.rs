@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 
-use dfs_backup::{Access, Location, Repository, SigningSecret};
+use dfs_backup::{Location, Repository, SigningSecret};
 use dfs_cli::context::Context;
 use dfs_cli::error::{Failure, Result};
 use dfs_cli::operands::mounts;
@@ -13,13 +13,13 @@ use dfs_cli::text::{escape, quote_path};
 use super::Repo;
 
 pub async fn run(context: &Context, repo: &Repo) -> Result {
-    let (Access { config, secret }, path) = (repo.access()?, &repo.repository);
-    let writable = Some(path).filter(|path| secret.is_none() && path.is_file());
+    let (mut config, path) = (repo.access()?, &repo.repository);
+    let writable = Some(path).filter(|path| config.secret.is_none() && path.is_file());
     let writable = writable.and_then(|path| File::options().read(true).write(true).open(path).ok());
-    let secret = secret.or_else(|| writable.is_some().then(SigningSecret::generate));
+    config.secret = config.secret.or_else(|| writable.is_some().then(SigningSecret::generate));
     // The file changes last, because a new secret would lock it out of an existing repository.
-    Repository::init_with(&config, secret.as_ref(), context.config()?.cluster).await?;
-    match (secret, writable) {
+    Repository::init(&config, context.config()?.cluster).await?;
+    match (config.secret, writable) {
         (Some(secret), Some(file)) => {
             let hint = "the signing secret was not saved; empty the new repository, and repeat the command";
             add_secret(&file, &secret).map_err(|error| Failure::local(path, &error).hint(hint))?;

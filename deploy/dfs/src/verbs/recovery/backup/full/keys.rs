@@ -55,7 +55,7 @@ pub async fn save(context: &Context, repository: &Repository, dir: &Path) -> Res
     let holders = certificates::find(dir, config.cluster).into_iter().map(|stored| stored.certificate.identity);
     let nodes = holders.filter(|it| matches!(it.role, Role::Namenode | Role::Datanode)).map(|it| it.id).collect();
     let archive = tar(dir, &arguments, &[]).await?.into();
-    repository.save_keys_of(config.cluster, oldest_authority(&config), Some(nodes), archive).await?;
+    repository.save_keys(config.cluster, oldest_authority(&config), Some(nodes), archive).await?;
     if !has_ca_key {
         context.out.warning("the directory lacks pki/ca.key; keep a copy of that key away from the cluster");
     }

@@ -88,7 +88,7 @@ impl Source {
         }
         full::warn_of_gaps(context, &manifest);
         context.out.note(format!("The backup has {}.", full::contents(&manifest)));
-        let s3_roots = match repo.access()?.config.location {
+        let s3_roots = match repo.access()?.location {
             Location::Bucket { s3, .. } => s3.ca_file.as_deref().map(read).transpose()?,
             Location::Folder(_) => None,
         };
