@@ -60,12 +60,10 @@ use balance::Share;
 /// The limits on concurrent work.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Policy {
-    /// The most copies that one datanode receives or serves at a time.
-    pub copies_in_per_node: u32,
-    pub copies_out_per_node: u32,
+    /// The most copies that one datanode receives at a time, and also the most that it serves.
+    pub copies_per_node: u32,
     /// The same limit for chunks with only one replica left.
-    pub urgent_copies_in_per_node: u32,
-    pub urgent_copies_out_per_node: u32,
+    pub urgent_copies_per_node: u32,
     /// A move is planned only within this limit on all the copies that a datanode receives or serves.
     pub moves_per_node: u32,
     /// Replicas are moved between datanodes whose usage differs by more than this. `None` turns balancing off.
@@ -84,10 +82,8 @@ pub struct Policy {
 impl Default for Policy {
     fn default() -> Policy {
         Policy {
-            copies_in_per_node: 2,
-            copies_out_per_node: 2,
-            urgent_copies_in_per_node: 8,
-            urgent_copies_out_per_node: 8,
+            copies_per_node: 2,
+            urgent_copies_per_node: 8,
             moves_per_node: 1,
             uneven_above: Some(Share::from_points(Balance::default().points)),
             drops_per_pass: 64,
@@ -99,12 +95,8 @@ impl Default for Policy {
 }
 
 impl Policy {
-    fn copies_in(&self, urgent: bool) -> u32 {
-        if urgent { self.urgent_copies_in_per_node } else { self.copies_in_per_node }
-    }
-
-    fn copies_out(&self, urgent: bool) -> u32 {
-        if urgent { self.urgent_copies_out_per_node } else { self.copies_out_per_node }
+    fn copies(&self, urgent: bool) -> u32 {
+        if urgent { self.urgent_copies_per_node } else { self.copies_per_node }
     }
 }
 
@@ -247,12 +239,8 @@ impl fmt::Display for Reason {
 
 impl Plan {
     /// The reasons why chunks wait, each with its number of chunks, the most frequent first.
-    pub fn wait_summary(&self) -> Vec<(String, u64)> {
-        self.wait_summary_with(&[])
-    }
-
-    /// As `wait_summary`, with `others` that wait outside the plan.
-    pub fn wait_summary_with(&self, others: &[(Reason, u64)]) -> Vec<(String, u64)> {
+    /// `others` wait outside the plan.
+    pub fn wait_summary(&self, others: &[(Reason, u64)]) -> Vec<(String, u64)> {
         let mut counted: BTreeMap<Reason, u64> = others.iter().copied().collect();
         for wait in &self.waits {
             *counted.entry(wait.reason).or_default() += 1;

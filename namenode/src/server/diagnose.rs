@@ -140,7 +140,7 @@ fn forecast(namenode: &Namenode, view: &dyn View, failed: &BTreeSet<NodeId>) -> 
             .term
             .repair_state
             .copy_rate()
-            .map(|rate| rate * u64::from(policy.copies_in_per_node)),
+            .map(|rate| rate * u64::from(policy.copies_per_node)),
         process_detection_ms: timers.datanode_vanished_ms.min(timers.datanode_dead_ms),
         machine_detection_ms: timers.datanode_dead_ms,
         ..forecast

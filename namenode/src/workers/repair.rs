@@ -155,7 +155,7 @@ fn plan_and_order(
     repair_state.balance(wanted, balance::bytes_to_move(nodes, above));
     let queued = (plan.copies.len() - moves + plan.cuts.len() + plan.waits.len()) as u64 + others;
     let counts = survey.summary(examiner)?.map(|counts| (counts, *progress.counted.get_or_insert_with(Instant::now)));
-    repair_state.pass_done(counts, plan.wait_summary_with(&awaited), queued);
+    repair_state.pass_done(counts, plan.wait_summary(&awaited), queued);
 
     let (clock, keys) = (namenode.consensus.now(), ChunkKeys::read(view)?);
     let Some(key) = keys.signing(clock).filter(|_| !namenode.in_safe_mode()) else { return Ok(Plan::default()) };

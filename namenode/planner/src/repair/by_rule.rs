@@ -37,7 +37,7 @@ impl Planner<'_> {
         if rule == Rule::Weighted {
             return Ok(by_space);
         }
-        let is_idle = |node: NodeId| used(&self.copies_in, node) < self.policy.copies_in(urgent);
+        let is_idle = |node: NodeId| used(&self.copies_in, node) < self.policy.copies(urgent);
         // Most datanodes are busy during a large repair, so few replicas would follow the hash without the wait.
         // A class may have few datanodes, and must not delay a repair.
         let may_wait = rule == Rule::Rendezvous && !urgent && !matches!(chunk.placing, Placing::Class { .. });

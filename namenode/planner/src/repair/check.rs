@@ -251,16 +251,15 @@ fn check_budgets(plan: &Plan, chunks: &[ChunkView], policy: &Policy) -> Result<(
             }
         }
     }
-    for ((node, receives), copies) in &total {
-        let planned = before.get(&(*node, *receives)) != Some(copies);
-        let key = (*node, *receives);
-        let limit = match (ordinary.contains(&key), receives) {
-            _ if moving.contains(&key) => policy.moves_per_node,
-            (true, true) => policy.copies_in_per_node,
-            (true, false) => policy.copies_out_per_node,
-            (false, true) => policy.urgent_copies_in_per_node,
-            (false, false) => policy.urgent_copies_out_per_node,
+    for (key @ (node, _), copies) in &total {
+        let limit = if moving.contains(key) {
+            policy.moves_per_node
+        } else if ordinary.contains(key) {
+            policy.copies_per_node
+        } else {
+            policy.urgent_copies_per_node
         };
+        let planned = before.get(key) != Some(copies);
         if planned && *copies > limit {
             return Err(format!("node {node} has {copies} concurrent copies; the limit is {limit}"));
         }

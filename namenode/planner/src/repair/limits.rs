@@ -28,13 +28,11 @@ impl Policy {
             Ok::<_, Fault>(if value == 0 { auto.min(limit.max()) } else { value } as u32)
         };
         let least = Policy::default();
-        let copies = limit(RepairLimit::Copies, (hardware.volumes as u64).max(least.copies_in_per_node.into()))?;
+        let copies = limit(RepairLimit::Copies, (hardware.volumes as u64).max(least.copies_per_node.into()))?;
         let balance = rows::balance(view)?;
         Ok(Policy {
-            copies_in_per_node: copies,
-            copies_out_per_node: copies,
-            urgent_copies_in_per_node: URGENT_FACTOR * copies,
-            urgent_copies_out_per_node: URGENT_FACTOR * copies,
+            copies_per_node: copies,
+            urgent_copies_per_node: URGENT_FACTOR * copies,
             moves_per_node: limit(RepairLimit::Moves, (copies / 4).max(least.moves_per_node).into())?,
             uneven_above: balance.on.then(|| Share::from_points(balance.points)),
             drops_per_pass: limit(RepairLimit::Drops, DROPS_PER_CORE * hardware.leader_cores as u64)?,
@@ -57,7 +55,7 @@ mod tests {
         let mut rig = Rig::new();
         let limits = |rig: &Rig, volumes, leader_cores| {
             let policy = Policy::read(&rig.state, Hardware { volumes, leader_cores }).unwrap();
-            let copies = (policy.copies_out_per_node, policy.urgent_copies_in_per_node, policy.moves_per_node);
+            let copies = (policy.copies_per_node, policy.urgent_copies_per_node, policy.moves_per_node);
             (copies, policy.drops_per_pass, policy.leaving_grace_ms)
         };
         assert_eq!(limits(&rig, 1, 2), ((2, 8, 1), 1024, 300_000));

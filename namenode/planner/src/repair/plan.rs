@@ -187,7 +187,7 @@ impl<'a> Planner<'a> {
         let (rack, space) = (&*node.place.rack, self.space(node));
         self.writable.insert(rack, node.node, space);
         for (idle, urgent) in self.idle.iter_mut().zip([false, true]) {
-            if used(&self.copies_in, node.node) < self.policy.copies_in(urgent) {
+            if used(&self.copies_in, node.node) < self.policy.copies(urgent) {
                 idle.insert(rack, node.node, space);
             }
         }
@@ -284,9 +284,7 @@ impl<'a> Planner<'a> {
     fn copy(&mut self, job: &Job<'_>) -> Result<(), Reason> {
         let urgent = job.risk == Risk::OneCopyLeft;
         let target = match self.in_place(job.chunk) {
-            Some(node) if used(&self.copies_in, node) >= self.policy.copies_in(urgent) => {
-                Err(Reason::BudgetUsedUp(node))
-            }
+            Some(node) if used(&self.copies_in, node) >= self.policy.copies(urgent) => Err(Reason::BudgetUsedUp(node)),
             Some(node) if job.chunk.failed.contains(&node) || job.chunk.to_rebuild().is_none() => {
                 self.target(job.chunk, urgent).or(Ok(node))
             }
@@ -420,7 +418,7 @@ impl<'a> Planner<'a> {
         }
         sources.sort_by_key(|node| (used(&self.copies_out, *node), *node));
         let first = *sources.first().ok_or(Reason::NoLiveSource)?;
-        match used(&self.copies_out, first) < self.policy.copies_out(urgent) {
+        match used(&self.copies_out, first) < self.policy.copies(urgent) {
             true => Ok(sources),
             false => Err(Reason::BudgetUsedUp(first)),
         }

@@ -451,7 +451,7 @@ impl Survey {
         }
         // Twice the free slots, because a chunk is in the queues of several sources.
         let mut wanted = self.backlog.heads(|source, urgency| {
-            let free = policy.copies_out(urgency.is_urgent()).saturating_sub(used(&serving, source));
+            let free = policy.copies(urgency.is_urgent()).saturating_sub(used(&serving, source));
             share.max(2 * free as usize)
         });
         wanted.extend(self.backlog.page(Queue::Trim, policy.drops_per_pass as usize));

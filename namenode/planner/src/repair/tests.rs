@@ -125,7 +125,7 @@ fn budgets_hold_and_one_copy_left_has_a_larger_one() {
     assert_eq!(ordinary.copies.len(), 2);
     assert_eq!(ordinary.waits.len(), 18);
     assert_eq!(ordinary.waits[0].reason.to_string(), "node 4 is at its limit of concurrent copies");
-    assert_eq!(ordinary.wait_summary(), [("node 4 is at its limit of concurrent copies".to_string(), 18)]);
+    assert_eq!(ordinary.wait_summary(&[]), [("node 4 is at its limit of concurrent copies".to_string(), 18)]);
     let urgent = planned(&many, &nodes(4, &[(1, Liveness::Dead), (2, Liveness::Dead)]));
     assert_eq!(urgent.copies.len(), 8);
 }
@@ -357,7 +357,7 @@ fn cuts_have_a_budget() {
     let many: Vec<_> = (0..100).map(|id| short(id, &[(1, 5), (2, 5), (3, 5)])).collect();
     let plan = planned(&many, &nodes(4, &[]));
     assert_eq!(plan.cuts.len(), Policy::default().drops_per_pass as usize);
-    assert_eq!(plan.wait_summary()[0].1, 36);
+    assert_eq!(plan.wait_summary(&[])[0].1, 36);
 }
 
 #[test]
@@ -433,7 +433,7 @@ fn drops_have_a_budget_of_their_own() {
     let many: Vec<_> = (0..100).map(|id| chunk(id, &[1, 2, 3, 4])).collect();
     let plan = planned(&many, &nodes(4, &[]));
     assert_eq!(plan.drops.len(), Policy::default().drops_per_pass as usize);
-    assert_eq!(plan.wait_summary()[0].1, 36);
+    assert_eq!(plan.wait_summary(&[])[0].1, 36);
 }
 
 #[test]
