@@ -154,16 +154,13 @@ pub fn choose(mut candidates: Vec<Candidate>, space: &dyn Fn(u8) -> u32) -> Vec<
     let share = |candidate: &Candidate| u64::from(candidate.live_bytes) * 1000 / u64::from(candidate.len.max(1));
     candidates.sort_by_key(|candidate| candidate.target);
     let groups = candidates.chunk_by(|a, b| a.target == b.target).map(|group| {
-        let mut space = group.first().map_or(0, |candidate| space(candidate.target));
+        let (space, mut bytes) = (space(group[0].target), 0);
         let mut group: Vec<_> = group.iter().filter(|candidate| candidate.live_bytes <= space).copied().collect();
         keep_deadest(&mut group, COMPACTION_SOURCES_MAX);
         group.sort_by_key(|candidate| (share(candidate), candidate.chunk));
-        let fits = |candidate: &Candidate| match space.checked_sub(candidate.live_bytes) {
-            Some(left) => {
-                space = left;
-                true
-            }
-            None => false,
+        let fits = |candidate: &Candidate| {
+            bytes += u64::from(candidate.live_bytes);
+            bytes <= u64::from(space)
         };
         group.into_iter().take_while(fits).collect::<Vec<_>>()
     });
@@ -185,14 +182,11 @@ pub fn plan(view: &dyn View, chosen: &[Candidate]) -> Result<Option<CompactionPl
         chosen.truncate(chosen.len() / 2);
     };
     // Keep as many sources as fit, assuming one piece for each extent.
-    let mut left = PIECES_MAX;
+    let mut extents = 0;
     let count = |chunk: ChunkId| users.iter().filter(|(_, extent)| extent.chunk == chunk).count();
-    let fitting = chosen.iter().take_while(|candidate| match left.checked_sub(count(candidate.chunk)) {
-        Some(rest) => {
-            left = rest;
-            true
-        }
-        None => false,
+    let fitting = chosen.iter().take_while(|candidate| {
+        extents += count(candidate.chunk);
+        extents <= PIECES_MAX
     });
     let fitting = fitting.count().max(1);
     chosen.truncate(fitting);

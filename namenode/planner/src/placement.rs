@@ -228,13 +228,10 @@ fn is_eligible(node: &NodeView, bytes: u64) -> bool {
 fn draw(nodes: &[&NodeView], random: &mut SplitMix) -> usize {
     let total: u128 = nodes.iter().map(|node| weight(node)).sum();
     // A weight is below 2^49, so the product fits; with 64 random bits the bias is too small to matter.
-    let mut ticket = (u128::from(random.next()) * total) >> 64;
-    let winner = nodes.iter().position(|node| match ticket.checked_sub(weight(node)) {
-        Some(rest) => {
-            ticket = rest;
-            false
-        }
-        None => true,
+    let (ticket, mut reached) = ((u128::from(random.next()) * total) >> 64, 0);
+    let winner = nodes.iter().position(|node| {
+        reached += weight(node);
+        ticket < reached
     });
     winner.unwrap_or(nodes.len() - 1)
 }

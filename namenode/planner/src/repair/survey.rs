@@ -22,9 +22,6 @@ use super::plan::{Need, Triage, reason_to_wait_for, used};
 use super::{ChunkView, NodeView, Policy, Reason};
 use crate::compaction;
 
-/// Tables whose rows mark chunks that may need work. Their keys begin with the chunk's id.
-pub const WORK_TABLES: &[Table] = &[Table::Attention];
-
 /// Changed chunks that are kept between two steps. With more, the survey starts again.
 const CHANGES_MAX: usize = 1 << 20;
 /// Rows that a scan reads in the time of one lookup.
@@ -54,10 +51,10 @@ pub struct Changes {
 impl Changes {
     /// Notes a write to any row. `before` is the row's previous value.
     pub fn note(&mut self, table: Table, key: &[u8], before: Option<&[u8]>) {
-        let Some(chunk) = chunk_of(key) else { return };
+        let Some(chunk) = key.first_chunk().map(|id| ChunkId(u64::from_be_bytes(*id))) else { return };
         if table == Table::Chunks {
             self.before.entry(chunk).or_insert_with(|| before.map(<[u8]>::to_vec));
-        } else if WORK_TABLES.contains(&table) {
+        } else if table == Table::Attention {
             self.marked.insert(chunk);
         }
     }
@@ -65,10 +62,6 @@ impl Changes {
     pub fn is_full(&self) -> bool {
         self.before.len() + self.marked.len() > CHANGES_MAX
     }
-}
-
-fn chunk_of(key: &[u8]) -> Option<ChunkId> {
-    key.first_chunk().map(|id| ChunkId(u64::from_be_bytes(*id)))
 }
 
 /// A mark that the leader has put on a replica.
@@ -174,8 +167,8 @@ pub struct Survey {
     datanodes: BTreeMap<NodeId, Datanode>,
     /// The search for chunks with several holders down.
     overlap: Round,
-    /// Where the walk of each unfinished work table continues.
-    work: BTreeMap<Table, ChunkId>,
+    /// Where the unfinished walk of the attention table continues. Its rows mark chunks that may need work.
+    attention_from: Option<ChunkId>,
     troubles: BTreeSet<Trouble>,
     due: BTreeSet<ChunkId>,
     steps_since_refill: u32,
@@ -200,7 +193,7 @@ impl Survey {
             uncounted: Some(ChunkId(0)),
             datanodes: BTreeMap::new(),
             overlap: Round::default(),
-            work: WORK_TABLES.iter().map(|table| (*table, ChunkId(0))).collect(),
+            attention_from: Some(ChunkId(0)),
             troubles: BTreeSet::new(),
             due: BTreeSet::new(),
             steps_since_refill: 0,
@@ -232,7 +225,7 @@ impl Survey {
             let Some(chunk) = self.due.pop_first() else { break };
             self.examine_with_related(at, chunk, rows::chunk(at.view, chunk)?)?;
         }
-        self.walk_work_tables(at)?;
+        self.walk_attention_table(at)?;
         self.walk_datanodes(at)?;
         self.count_more(at.view)
     }
@@ -301,7 +294,7 @@ impl Survey {
         }
         self.steps_since_refill = 0;
         self.backlog.forget_overflow();
-        self.work = WORK_TABLES.iter().map(|table| (*table, ChunkId(0))).collect();
+        self.attention_from = Some(ChunkId(0));
         self.due.extend(self.troubles.iter().map(Trouble::chunk));
         for node in self.datanodes.values_mut().filter(|node| node.condition != Condition::default()) {
             node.round.restart();
@@ -327,17 +320,12 @@ impl Survey {
         Ok(())
     }
 
-    fn walk_work_tables(&mut self, at: &mut Examiner<'_>) -> Result<(), Fault> {
-        for (table, first) in std::mem::take(&mut self.work) {
-            let mut page = Vec::new();
-            at.view.scan(table, &first.0.to_be_bytes(), &[u8::MAX; 9], &mut |key, _| {
-                page.extend(chunk_of(key).filter(|chunk| page.last() != Some(chunk)));
-                page.len() <= self.budget
-            })?;
-            self.work.extend(page.get(self.budget).map(|next| (table, *next)));
-            for chunk in page.into_iter().take(self.budget) {
-                self.examine_with_related(at, chunk, rows::chunk(at.view, chunk)?)?;
-            }
+    fn walk_attention_table(&mut self, at: &mut Examiner<'_>) -> Result<(), Fault> {
+        let Some(first) = self.attention_from.take() else { return Ok(()) };
+        let page = rows::attention_from(at.view, first, self.budget + 1)?;
+        self.attention_from = page.get(self.budget).copied();
+        for chunk in page.into_iter().take(self.budget) {
+            self.examine_with_related(at, chunk, rows::chunk(at.view, chunk)?)?;
         }
         Ok(())
     }
@@ -410,7 +398,7 @@ impl Survey {
 
     fn is_walking(&self) -> bool {
         let has_shards_left = self.overlap.left > 0 || self.datanodes.values().any(|node| node.round.left > 0);
-        has_shards_left || !self.work.is_empty() || !self.due.is_empty()
+        has_shards_left || self.attention_from.is_some() || !self.due.is_empty()
     }
 
     /// Whether another step has work to do even if nothing changes.

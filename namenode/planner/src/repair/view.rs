@@ -12,7 +12,7 @@ use dfs_proto::{ChunkId, Epoch, NodeId};
 use crate::erasure::Siblings;
 
 /// A sealed chunk's row, with the leader's soft state about it.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct ChunkView {
     pub chunk: ChunkId,
     pub epoch: Epoch,
@@ -83,24 +83,8 @@ impl ChunkView {
     }
 
     pub(super) fn of(chunk: ChunkId, row: ChunkRow) -> ChunkView {
-        ChunkView {
-            chunk,
-            epoch: row.epoch,
-            len: row.len,
-            target: row.target,
-            replicas: row.replicas,
-            bad: Vec::new(),
-            short: BTreeMap::new(),
-            gone: Vec::new(),
-            leaving: Vec::new(),
-            unproven: Vec::new(),
-            hopeless: false,
-            in_flight: Vec::new(),
-            failed: Vec::new(),
-            busy: Vec::new(),
-            stripe: None,
-            placing: Default::default(),
-        }
+        let ChunkRow { epoch, len, target, replicas, .. } = row;
+        ChunkView { chunk, epoch, len, target, replicas, ..ChunkView::default() }
     }
 
     /// Marks the replicas on leaving datanodes. Those on a silent datanode that is being removed count as lost.
