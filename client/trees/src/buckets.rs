@@ -23,6 +23,7 @@ use dfs_proto::{
 use parking_lot::Mutex;
 
 use crate::diff::xattrs_where;
+use crate::walk::Tolerate;
 
 /// The cache of directories starts again at this size.
 const CACHED_MAX: usize = 32_768;
@@ -86,10 +87,8 @@ async fn versioned_since(dfs: &Dfs, caller: &Caller, attr: &Attr) -> Result<Opti
     if attr.kind != FileKind::Directory || !attr.xattrs.contains(XattrKinds::OTHER) {
         return Ok(None);
     }
-    match dfs.get_xattr(caller, attr.inode, &XattrName::new(S3_VERSIONING)?).await {
-        Err(error) if error.kind == ErrorKind::NoAttribute => Ok(None),
-        value => Ok(binding::since(&value?)),
-    }
+    let value = dfs.get_xattr(caller, attr.inode, &XattrName::new(S3_VERSIONING)?).await;
+    Ok(value.tolerate(&[ErrorKind::NoAttribute])?.as_ref().and_then(binding::since))
 }
 
 /// A restore leaves the settings of an existing bucket, so that a policy which was deleted stays deleted.
@@ -245,12 +244,11 @@ impl<'a> Carrier<'a> {
         if since.is_some() || self.purpose != Purpose::RestoreAsRoot {
             return Ok(since);
         }
-        match self.target.getattr(self.caller, present(directory.inode)).await {
-            Err(error) if matches!(error.kind, ErrorKind::Stale | ErrorKind::NotFound | ErrorKind::AccessDenied) => {
-                Ok(None)
-            }
-            now => versioned_since(self.target, self.caller, &now?).await,
-        }
+        let now = self.target.getattr(self.caller, present(directory.inode)).await;
+        let Some(now) = now.tolerate(&[ErrorKind::Stale, ErrorKind::NotFound, ErrorKind::AccessDenied])? else {
+            return Ok(None);
+        };
+        versioned_since(self.target, self.caller, &now).await
     }
 
     /// The top of the source's tree and the directories of a path in it, as far as they exist and can be buckets.

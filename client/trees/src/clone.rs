@@ -7,7 +7,7 @@ use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name};
 
 use super::exclusion::Exclusion;
 use super::restore::{Restore, Restored};
-use crate::walk::unless_missing;
+use crate::walk::Tolerate;
 
 /// A clone locks a byte of the destination's directory from here on. That is beyond what `fcntl` can name, and beyond the
 /// tokens of the command line's copies.
@@ -69,7 +69,7 @@ pub(crate) async fn lock_destination(dfs: &Dfs, parent: InodeId, name: &Name) ->
 }
 
 pub(crate) async fn require_free(dfs: &Dfs, caller: &Caller, parent: InodeId, name: &Name) -> Result<()> {
-    match unless_missing(dfs.lookup(caller, parent, name).await)? {
+    match dfs.lookup(caller, parent, name).await.tolerate(&[ErrorKind::NotFound])? {
         Some(_) => Err(Error::new(ErrorKind::Exists, format!("`{name}` already exists"))),
         None => Ok(()),
     }
@@ -111,7 +111,9 @@ async fn remove_leftovers(
 }
 
 pub(crate) async fn remove_temporary(dfs: &Dfs, caller: &Caller, parent: InodeId, temporary: &Name) -> Result<()> {
-    let Some(left) = unless_missing(dfs.lookup(caller, parent, temporary).await)? else { return Ok(()) };
+    let Some(left) = dfs.lookup(caller, parent, temporary).await.tolerate(&[ErrorKind::NotFound])? else {
+        return Ok(());
+    };
     // Another user may have given this name to a tree that the caller can delete.
     if left.uid != dfs_client::api::keys::mapped_caller(dfs, caller).await?.uid || left.mode & 0o077 != 0 {
         let error = Error::new(ErrorKind::Exists, format!("`{temporary}` is in the way"));

@@ -15,7 +15,7 @@ use crate::buckets::grants::restored_access;
 use crate::buckets::{comparable_xattrs, lacks_versioning};
 use crate::parts;
 use crate::ranges::is_same_content;
-use crate::walk::{left_out, path_below, shown};
+use crate::walk::{Tolerate, left_out, path_below, shown};
 
 /// What happened to a name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -294,10 +294,8 @@ pub(crate) async fn xattrs_where(
     names.retain(is_wanted);
     let mut all = Xattrs::new();
     for name in names {
-        match dfs.get_xattr(caller, attr.inode, &name).await {
-            Err(error) if matches!(error.kind, ErrorKind::AccessDenied | ErrorKind::NoAttribute) => {}
-            value => _ = all.insert(name, value?),
-        }
+        let value = dfs.get_xattr(caller, attr.inode, &name).await;
+        all.extend(value.tolerate(&[ErrorKind::AccessDenied, ErrorKind::NoAttribute])?.map(|value| (name, value)));
     }
     Ok(all)
 }

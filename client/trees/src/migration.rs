@@ -24,6 +24,7 @@ use dfs_client::{Dfs, Error, Result};
 use self::stage::Stage;
 use super::mirror::migrated::{Copier, Suspects};
 use super::versions::names_of;
+use crate::walk::Tolerate;
 
 /// Only root can read every file and set every owner.
 static ROOT: Caller = Caller::ROOT;
@@ -245,10 +246,8 @@ async fn protect(dfs: &Dfs, copy: InodeId) -> Result<Option<()>> {
     if !dfs.schedules(&ROOT).await?.iter().any(|schedule| overlaps(&schedule.path)) {
         return Ok(None);
     }
-    match dfs.snapshot_directory(&ROOT, copy, &Name::new(SNAPSHOT)?).await {
-        Err(error) if error.kind != ErrorKind::Exists => Err(error),
-        _ => Ok(Some(())),
-    }
+    dfs.snapshot_directory(&ROOT, copy, &Name::new(SNAPSHOT)?).await.tolerate(&[ErrorKind::Exists])?;
+    Ok(Some(()))
 }
 
 /// The path of a tree, or that of its junction if it has moved. `None` if it was removed.

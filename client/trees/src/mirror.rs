@@ -39,7 +39,7 @@ mod transfer;
 use std::sync::atomic::AtomicU64;
 
 use dfs_proto::msg::qualifier::Tracking;
-use dfs_proto::{Caller, ErrorKind, InodeId, SnapshotId, XattrMode, XattrName, XattrValue};
+use dfs_proto::{Caller, ErrorKind, InodeId, SnapshotId};
 
 pub use self::chains::is_in_target;
 use self::content::Origin;
@@ -234,25 +234,16 @@ impl Mirror<'_> {
     /// Whether the pass that made `base` carried the attributes of buckets. A first pass has no base to complete.
     async fn has_settings_of(&self, base: Option<&Record>, marker: &Record) -> Result<bool> {
         let Some(base) = base else { return Ok(true) };
-        match self.target.dfs.get_xattr(&ROOT, marker.root(), &XattrName::new(S3_MIRRORED)?).await {
-            Err(error) if error.kind == ErrorKind::NoAttribute => Ok(false),
-            stored => Ok(stored?.as_bytes() == base.pass.name(Kind::Sent).as_bytes()),
-        }
+        self.target.has_step(marker, S3_MIRRORED, base.pass).await
     }
 
     /// Walks the whole tree once, unless the target had the attributes of buckets before the pass.
     async fn complete_buckets(&self, carrier: &Carrier<'_>, had_settings: bool, sent: &Record) -> Result<()> {
-        let (dfs, name, value) =
-            (&self.target.dfs, XattrName::new(S3_MIRRORED)?, XattrValue::new(sent.pass.name(Kind::Sent))?);
         if !had_settings {
             let whole = Delta::load(&self.source.dfs, None, Some(sent.root())).await?;
             apply::carry_all(&whole, self.target, carrier).await?;
         }
-        match dfs.set_xattr(&ROOT, self.target.directory, &name, value, XattrMode::Set).await {
-            // The directory's own attributes leave no space, so the next pass walks the tree again.
-            Err(error) if matches!(error.kind, ErrorKind::TooBig | ErrorKind::NoSpace) => Ok(()),
-            set => set.map(drop),
-        }
+        self.target.note_step(S3_MIRRORED, sent.pass).await
     }
 
     fn link(&self) -> u32 {

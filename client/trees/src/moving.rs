@@ -21,7 +21,7 @@ use super::parallel::for_each;
 use super::restore::Restore;
 use crate::clone::{lock_destination, remove_temporary};
 use crate::diff::{load_sides, xattrs_where};
-use crate::walk::{shown, unless_missing};
+use crate::walk::{Tolerate, shown};
 
 /// Removals in flight, which share the leader's log entries.
 const PARALLEL: usize = 32;
@@ -151,7 +151,7 @@ impl Move<'_> {
 
     async fn check_destination(&self, top: &Attr) -> Result<()> {
         let Move { dfs, caller, to, replaces, .. } = *self;
-        let Some(old) = unless_missing(dfs.lookup(caller, to.0, to.1).await)? else { return Ok(()) };
+        let Some(old) = dfs.lookup(caller, to.0, to.1).await.tolerate(&[ErrorKind::NotFound])? else { return Ok(()) };
         let (kind, text) = match [top.kind, old.kind].map(|kind| kind == FileKind::Directory) {
             _ if !replaces => (ErrorKind::Exists, "the destination already exists"),
             [false, true] => (ErrorKind::IsADirectory, "the destination is a directory"),

@@ -36,7 +36,7 @@ use super::versions::names_of;
 use crate::buckets::grants::end_later_acl;
 use crate::diff::{self, load_below, load_sides};
 use crate::versions::{descend, find_in};
-use crate::walk::{shown, unless_missing};
+use crate::walk::{Tolerate, shown};
 
 /// The names of the snapshots that a restore takes begin with this.
 pub const BEFORE_RESTORE: &str = "before-restore-";
@@ -150,7 +150,8 @@ async fn load_removed(dfs: &Dfs, caller: &Caller, [have, want]: &mut [Side; 2]) 
 async fn target_place(dfs: &Dfs, caller: &Caller, path: &[u8]) -> Result<Option<(InodeId, Name)>> {
     let mut names = names_of(path)?;
     let Some(name) = names.pop() else { return Ok(None) };
-    let parent = unless_missing(descend(dfs, caller, dfs.root().await?, &names).await)?.ok_or_else(|| {
+    let found = descend(dfs, caller, dfs.root().await?, &names).await;
+    let parent = found.tolerate(&[ErrorKind::NotFound])?.ok_or_else(|| {
         let error = Error::new(ErrorKind::NotFound, "its directory does not exist").context(shown(path));
         error.with_hint("restore or create that directory first")
     })?;

@@ -7,7 +7,7 @@ use dfs_proto::msg::history::Snapshot;
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
 
 use crate::ranges::is_same_content;
-use crate::walk::{shown, unless_missing};
+use crate::walk::{Tolerate, shown};
 
 /// One content that a path has had.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -49,7 +49,7 @@ pub async fn find_in(dfs: &Dfs, caller: &Caller, snapshot: Option<&Snapshot>, pa
     let Some(below) = names.strip_prefix(&above[..]) else {
         return Err(Error::new(ErrorKind::InvalidArgument, "outside the snapshot's directory").context(shown(path)));
     };
-    unless_missing(descend(dfs, caller, top, below).await).map_err(|error| error.context(shown(path)))
+    descend(dfs, caller, top, below).await.tolerate(&[ErrorKind::NotFound]).map_err(|error| error.context(shown(path)))
 }
 
 pub(crate) async fn descend(dfs: &Dfs, caller: &Caller, top: InodeId, names: &[Name]) -> Result<Attr> {
@@ -75,11 +75,9 @@ pub async fn versions(dfs: &Dfs, caller: &Caller, path: &[u8]) -> Result<Vec<Ver
     }
     let mut found = Vec::new();
     for snapshot in snapshots_covering(dfs, caller, path).await? {
-        match find_in(dfs, caller, Some(&snapshot), path).await {
-            Err(error)
-                if matches!(error.kind, ErrorKind::AccessDenied | ErrorKind::NotADirectory | ErrorKind::Stale) => {}
-            attr => found.extend(attr?.map(|attr| Version { snapshot: Some(snapshot), attr, is_current: false })),
-        }
+        let attr = find_in(dfs, caller, Some(&snapshot), path).await;
+        let attr = attr.tolerate(&[ErrorKind::AccessDenied, ErrorKind::NotADirectory, ErrorKind::Stale])?.flatten();
+        found.extend(attr.map(|attr| Version { snapshot: Some(snapshot), attr, is_current: false }));
     }
     found.retain(|version| version.attr.kind != FileKind::Directory);
     found.extend(current.map(|attr| Version { snapshot: None, attr, is_current: true }));

@@ -39,10 +39,17 @@ pub(crate) fn path_below(above: &[u8], name: &Name) -> Vec<u8> {
     if above.is_empty() { name.as_bytes().to_vec() } else { [above, b"/", name.as_bytes()].concat() }
 }
 
-pub(crate) fn unless_missing<T>(result: Result<T>) -> Result<Option<T>> {
-    match result {
-        Err(error) if error.kind == ErrorKind::NotFound => Ok(None),
-        result => result.map(Some),
+/// Turns the errors that a caller expects into `None`.
+pub(crate) trait Tolerate<T> {
+    fn tolerate(self, kinds: &[ErrorKind]) -> Result<Option<T>>;
+}
+
+impl<T> Tolerate<T> for Result<T> {
+    fn tolerate(self, kinds: &[ErrorKind]) -> Result<Option<T>> {
+        match self {
+            Err(error) if kinds.contains(&error.kind) => Ok(None),
+            result => result.map(Some),
+        }
     }
 }
 

@@ -13,6 +13,8 @@ use dfs_proto::msg::meta::Op;
 use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, XattrKinds, XattrName};
 
+use crate::walk::Tolerate;
+
 /// The permissions that a restore gives the existing directory `have` in place of those of `want`. `None` unless it
 /// is a bucket that has had grants.
 pub(crate) async fn restored_access(dfs: &Dfs, caller: &Caller, have: &Attr, want: &Attr) -> Result<Option<Access>> {
@@ -27,8 +29,6 @@ pub(crate) async fn restored_access(dfs: &Dfs, caller: &Caller, have: &Attr, wan
 /// Removes the S3 ACL of the file `have` unless `want` has the same. The leader decides, because only root sees it.
 pub(crate) async fn end_later_acl(dfs: &Dfs, caller: &Caller, have: &Attr, want: &Attr) -> Result<()> {
     let op = Op::RemoveXattr { inode: present(have.inode), name: XattrName::new(S3_ACL)? };
-    match dfs.at(have.inode).await?.mutate_qualified(caller, op, Qualifier::Unshare { source: want.inode }).await {
-        Err(error) if error.kind == ErrorKind::Stale => Ok(()),
-        ended => ended.map(drop),
-    }
+    let ended = dfs.at(have.inode).await?.mutate_qualified(caller, op, Qualifier::Unshare { source: want.inode }).await;
+    ended.tolerate(&[ErrorKind::Stale]).map(drop)
 }

@@ -9,6 +9,7 @@ use dfs_proto::{ErrorKind, FileKind, InodeId, XattrMode, XattrName};
 
 use super::{Carrier, is};
 use crate::diff::xattrs_where;
+use crate::walk::Tolerate;
 
 pub(crate) fn is_recorded(name: &XattrName) -> bool {
     [S3_EXPIRED, S3_RELEASED, S3_TIME].iter().any(|text| is(name, text))
@@ -25,11 +26,8 @@ impl Carrier<'_> {
         if !self.is_versioned(want).await? {
             return Ok(());
         }
-        match Box::pin(self.write_past(want, copy)).await {
-            // The copy has a lock of its own, or has been replaced.
-            Err(error) if matches!(error.kind, ErrorKind::NotPermitted | ErrorKind::Stale) => Ok(()),
-            written => written,
-        }
+        // The copy may have a lock of its own, or may have been replaced.
+        Box::pin(self.write_past(want, copy)).await.tolerate(&[ErrorKind::NotPermitted, ErrorKind::Stale]).map(drop)
     }
 
     async fn write_past(&self, want: &TreeEntry, copy: InodeId) -> Result<()> {

@@ -15,6 +15,7 @@ use super::{Carrier, binding, is};
 use crate::diff::xattrs_where;
 use crate::parallel::for_each;
 use crate::versions::{descend, names_of};
+use crate::walk::Tolerate;
 
 const PARALLEL: usize = 32;
 static ROOT: Caller = Caller::ROOT;
@@ -113,12 +114,5 @@ async fn stamp_of(dfs: &Dfs, attr: &Attr) -> Result<Option<VersionStamp>> {
 /// An entry keeps its new time if another client has moved or locked it, or if the key does not let root set stamps.
 fn unless_unreachable<T: Default>(result: Result<T>) -> Result<T> {
     use ErrorKind::{AccessDenied, NoAttribute, NotADirectory, NotFound, NotPermitted, Stale};
-    match result {
-        Err(error)
-            if [AccessDenied, NoAttribute, NotADirectory, NotFound, NotPermitted, Stale].contains(&error.kind) =>
-        {
-            Ok(T::default())
-        }
-        result => result,
-    }
+    Ok(result.tolerate(&[AccessDenied, NoAttribute, NotADirectory, NotFound, NotPermitted, Stale])?.unwrap_or_default())
 }

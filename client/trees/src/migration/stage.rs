@@ -9,7 +9,7 @@ use dfs_proto::{ErrorKind, InodeId, Name, XattrMode, XattrName, XattrValue};
 
 use super::ROOT;
 use crate::exclusion::Exclusion;
-use crate::walk::unless_missing;
+use crate::walk::Tolerate;
 
 /// The junction's name until the switch.
 const COPY: &str = "copy";
@@ -79,7 +79,8 @@ impl Stage {
 
     /// The junction, unless it has left the stage or was never added.
     pub async fn junction(&self, dfs: &Dfs) -> Result<Option<InodeId>> {
-        Ok(unless_missing(dfs.lookup(&ROOT, self.directory, &Name::new(COPY)?).await)?.map(|attr| attr.inode))
+        let found = dfs.lookup(&ROOT, self.directory, &Name::new(COPY)?).await;
+        Ok(found.tolerate(&[ErrorKind::NotFound])?.map(|attr| attr.inode))
     }
 
     /// The copy inherits the policy that it will have in `parent`.

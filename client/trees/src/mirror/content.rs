@@ -20,6 +20,7 @@ use super::paths::Paths;
 use super::records::written_to;
 use super::transfer::{Transfer, has_same_data};
 use crate::restore::attributes;
+use crate::walk::Tolerate;
 
 /// Where file data comes from.
 pub(super) enum Origin<'a> {
@@ -123,10 +124,8 @@ impl Content<'_> {
 
     /// It succeeds also if the mirror has no lease on the file.
     async fn release(&self, inode: InodeId) -> Result<()> {
-        match Box::pin(self.target.release_lease(&ROOT, inode, MIRROR_HOLDER)).await {
-            Err(error) if error.kind == ErrorKind::NotPermitted => Ok(()),
-            released => released.map(drop),
-        }
+        let released = Box::pin(self.target.release_lease(&ROOT, inode, MIRROR_HOLDER)).await;
+        released.tolerate(&[ErrorKind::NotPermitted]).map(drop)
     }
 
     pub async fn end_update(&self, change: &Change, base: &Attr, is_pending: bool) -> Result<()> {

@@ -10,15 +10,15 @@ use dfs_client::{Dfs, Error, MakeOptions, Result};
 use dfs_meta::state::acl::Who;
 use dfs_meta::state::acl::access::PosixAcl;
 use dfs_proto::msg::meta::NewNode;
-use dfs_proto::{ErrorKind, FileKind, InodeId, Name, XattrMode, XattrName, XattrValue};
+use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 use parking_lot::Mutex;
 
 use super::delta::{Change, Delta, NEW};
 use super::paths::entry;
-use super::records::{Kind, Record, refusal};
+use super::records::{Record, refusal};
 use super::{Mirror, ROOT};
 use crate::diff::readable_xattrs;
-use crate::walk::shown;
+use crate::walk::{Tolerate, shown};
 
 /// A range lies above this.
 const LOCAL_ID_MAX: u32 = 65535;
@@ -60,22 +60,14 @@ impl Mirror<'_> {
                 self.lacks_name(id).await?;
             }
         }
-        let (name, value) = (XattrName::new(MIRROR_NAMES)?, XattrValue::new(sent.pass.name(Kind::Sent))?);
-        match target.set_xattr(&ROOT, self.target.directory, &name, value, XattrMode::Set).await {
-            // The directory's own attributes leave no space, so the next pass checks the whole tree.
-            Err(error) if matches!(error.kind, ErrorKind::TooBig | ErrorKind::NoSpace) => Ok(()),
-            set => set.map(drop),
-        }
+        self.target.note_step(MIRROR_NAMES, sent.pass).await
     }
 
     /// The base of the pass, if the target has all its names. An earlier version may have skipped them.
     async fn checked_base(&self) -> Result<Option<InodeId>> {
         let records = self.target.records().await?;
         let Some(copy) = records.newest_copy() else { return Ok(None) };
-        let is_checked = match self.target.dfs.get_xattr(&ROOT, copy.root(), &XattrName::new(MIRROR_NAMES)?).await {
-            Err(error) if error.kind == ErrorKind::NoAttribute => false,
-            stored => stored?.as_bytes() == copy.pass.name(Kind::Sent).as_bytes(),
-        };
+        let is_checked = self.target.has_step(copy, MIRROR_NAMES, copy.pass).await?;
         Ok(self.source.records().await?.require(copy.pass).ok().map(Record::root).filter(|_| is_checked))
     }
 
@@ -173,8 +165,5 @@ async fn name_of(dfs: &Dfs, id: u32) -> Result<Option<Vec<u8>>> {
 async fn record(dfs: &Dfs, id: u32, name: Vec<u8>) -> Result<()> {
     let registry = dfs.mkdir_all(&ROOT, format!("/{HDFS_NAMES}"), 0o755).await?.inode;
     let (id, link) = (Name::new(id.to_string())?, NewNode::Symlink(name));
-    match dfs.make(&ROOT, registry, &id, link, 0o755, MakeOptions::default()).await {
-        Err(error) if error.kind == ErrorKind::Exists => Ok(()),
-        made => made.map(drop),
-    }
+    dfs.make(&ROOT, registry, &id, link, 0o755, MakeOptions::default()).await.tolerate(&[ErrorKind::Exists]).map(drop)
 }

@@ -16,6 +16,7 @@ use super::{Kind, Mirror, Mode, ROOT, Record, Role, STEPS, Site};
 use crate::diff::xattrs_where;
 use crate::migration::settings;
 use crate::parallel::for_each;
+use crate::walk::Tolerate;
 
 /// The inodes that may be tied to something outside the tree. The leader decides whether they are.
 #[derive(Default)]
@@ -55,9 +56,8 @@ async fn for_each_new(delta: &Delta<'_>, visit: impl AsyncFn(&Change, &TreeEntry
 
 /// A query recalls the delegation of a new directory, which the leader cannot find by itself.
 async fn recall_directories(delta: &Delta<'_>) -> Result<()> {
-    let recall = async |new: &TreeEntry| match delta.dfs.getattr(&ROOT, present(new.attr.inode)).await {
-        Err(error) if error.kind == ErrorKind::Stale => Ok(()),
-        found => found.map(drop),
+    let recall = async |new: &TreeEntry| {
+        delta.dfs.getattr(&ROOT, present(new.attr.inode)).await.tolerate(&[ErrorKind::Stale]).map(drop)
     };
     for_each(delta.directories().filter_map(|it| it.first(NEW)), STEPS, |new| Box::pin(recall(new))).await
 }
@@ -167,10 +167,7 @@ impl Copier {
             let all = dfs.list_snapshots(&ROOT, Some(site.directory)).await?.into_iter().filter_map(Record::parse);
             site.remove(&all.filter(|record| self.owns(record)).collect::<Vec<_>>()).await?;
         }
-        let names = match dfs.list_xattrs(&ROOT, *directory).await {
-            Err(error) if error.kind == ErrorKind::Stale => Vec::new(),
-            names => names?,
-        };
+        let names = dfs.list_xattrs(&ROOT, *directory).await.tolerate(&[ErrorKind::Stale])?.unwrap_or_default();
         for name in names.iter().filter(|name| name.as_bytes().starts_with(S3_MIRRORED.as_bytes())) {
             dfs.remove_xattr(&ROOT, *directory, name).await?;
         }

@@ -7,7 +7,7 @@ use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name};
 use parking_lot::Mutex;
 
 use super::ROOT;
-use crate::walk::unless_missing;
+use crate::walk::Tolerate;
 
 /// The cache starts again at this size, a few MiB.
 const CACHED_MAX: usize = 32_768;
@@ -33,10 +33,7 @@ impl<'a> Paths<'a> {
     }
 
     pub async fn find(&self, path: &[u8]) -> Result<Option<Attr>> {
-        match self.attr(path).await {
-            Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
-            found => found.map(Some),
-        }
+        self.attr(path).await.tolerate(&[ErrorKind::NotFound, ErrorKind::NotADirectory])
     }
 
     pub async fn is_directory(&self, path: &[u8]) -> Result<bool> {
@@ -65,5 +62,5 @@ impl<'a> Paths<'a> {
 }
 
 pub(crate) async fn entry(dfs: &Dfs, parent: InodeId, name: &Name) -> Result<Option<Attr>> {
-    unless_missing(dfs.lookup_stored(&ROOT, parent, name).await)
+    dfs.lookup_stored(&ROOT, parent, name).await.tolerate(&[ErrorKind::NotFound])
 }

@@ -8,7 +8,7 @@ use dfs_client::files::reserved::Purpose;
 use dfs_client::{Dfs, Error, Result};
 use dfs_meta::machine::reserved::MIRROR_BYTE;
 use dfs_proto::msg::keys::Users;
-use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
+use dfs_proto::{ErrorKind, FileKind, InodeId, Name, XattrMode, XattrName, XattrValue};
 
 use super::ROOT;
 use super::delta::Delta;
@@ -16,6 +16,7 @@ use super::fingerprint::Fingerprint;
 use super::records::{Kind, Pass, RESET_HINT, Record, Records, refusal, written_to};
 use super::retention::known_keep;
 use crate::exclusion::Exclusion;
+use crate::walk::Tolerate;
 
 /// A directory in a cluster.
 pub struct Site {
@@ -101,10 +102,7 @@ impl Site {
             true => ProtectionChange::HoldForMirror { snapshot },
             false => ProtectionChange::Release { snapshot, name: MIRROR_HOLD.into() },
         };
-        match protection::change(&self.dfs, &ROOT, change).await {
-            Err(error) if matches!(error.kind, NotFound | NotPermitted | TooBig) => Ok(()),
-            changed => changed,
-        }
+        protection::change(&self.dfs, &ROOT, change).await.tolerate(&[NotFound, NotPermitted, TooBig]).map(drop)
     }
 
     pub(super) async fn remove<'a>(&self, records: impl IntoIterator<Item = &'a Record>) -> Result<()> {
@@ -162,6 +160,21 @@ impl Site {
             Some(previous) => self.set_hold(previous, false).await,
             None => Ok(()),
         }
+    }
+
+    /// Notes in the attribute `name` that a pass has done the step that the attribute stands for. If the directory's
+    /// own attributes leave no space, the next pass does that step for the whole tree.
+    pub(super) async fn note_step(&self, name: &str, pass: Pass) -> Result<()> {
+        let (name, value) = (XattrName::new(name)?, XattrValue::new(pass.name(Kind::Sent))?);
+        let set = self.dfs.set_xattr(&ROOT, self.directory, &name, value, XattrMode::Set).await;
+        set.tolerate(&[ErrorKind::TooBig, ErrorKind::NoSpace]).map(drop)
+    }
+
+    /// Whether a snapshot of the directory has the note of `note_step` for this pass.
+    pub(super) async fn has_step(&self, snapshot: &Record, name: &str, pass: Pass) -> Result<bool> {
+        let note = self.dfs.get_xattr(&ROOT, snapshot.root(), &XattrName::new(name)?).await;
+        let note = note.tolerate(&[ErrorKind::NoAttribute])?;
+        Ok(note.is_some_and(|note| note.as_bytes() == pass.name(Kind::Sent).as_bytes()))
     }
 
     /// The junctions below the directory or one of its snapshots.

@@ -13,6 +13,7 @@ use tokio::sync::Semaphore;
 use super::ROOT;
 use crate::diff::readable_xattrs;
 use crate::ranges::changed_ranges;
+use crate::walk::Tolerate;
 
 const CHECKPOINT_XATTR: &str = "trusted.dfs-mirror";
 const CHECKPOINT_BYTES: u64 = 32 << 20;
@@ -92,11 +93,9 @@ impl<'a> Transfer<'a> {
             if unsaved_bytes >= CHECKPOINT_BYTES {
                 file.flush().await?;
                 let value = XattrValue::new(done.encode())?;
-                match self.target.set_xattr(&ROOT, file.inode(), &name, value, XattrMode::Set).await {
-                    // The file's own attributes leave no space for a checkpoint.
-                    Err(error) if matches!(error.kind, ErrorKind::TooBig | ErrorKind::NoSpace) => {}
-                    set => _ = set?,
-                }
+                let set = self.target.set_xattr(&ROOT, file.inode(), &name, value, XattrMode::Set).await;
+                // The file's own attributes may leave no space for a checkpoint.
+                set.tolerate(&[ErrorKind::TooBig, ErrorKind::NoSpace])?;
                 unsaved_bytes = 0;
             }
             let batch_bytes: usize = batch.iter().map(|(_, len)| len).sum();

@@ -11,7 +11,7 @@ use super::plan::{Action, Step};
 use super::steps::Restorer;
 use crate::buckets::Carrier;
 use crate::pairing::OUTSIDE;
-use crate::walk::unless_missing;
+use crate::walk::Tolerate;
 
 /// Only root can enter a history.
 static ROOT: Caller = Caller::ROOT;
@@ -29,10 +29,8 @@ impl Promoted {
     pub async fn find(dfs: &Dfs, bucket: InodeId, names: &[Name], file: InodeId) -> Result<Option<Promoted>> {
         let old = dfs.resolve_from(&ROOT, bucket, names, None).await?;
         let Some(attr) = old.target().filter(|old| present(old.inode) == file).cloned() else { return Ok(None) };
-        let history = match dfs.lookup(&ROOT, present(bucket), &names[0]).await {
-            Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Stale) => return Ok(None),
-            history => history?,
-        };
+        let history = dfs.lookup(&ROOT, present(bucket), &names[0]).await;
+        let Some(history) = history.tolerate(&[ErrorKind::NotFound, ErrorKind::Stale])? else { return Ok(None) };
         let entry = TreeEntry { path: Vec::new(), parent: OUTSIDE, attr };
         Ok((history.uid == 0).then(|| Promoted { entry, history: history.inode, names: names[1..].to_vec() }))
     }
@@ -52,7 +50,7 @@ impl Promoted {
                 made => made?.attr.inode,
             };
         }
-        if unless_missing(dfs.lookup(&ROOT, parent, name).await)?.is_some() {
+        if dfs.lookup(&ROOT, parent, name).await.tolerate(&[ErrorKind::NotFound])?.is_some() {
             return Ok(());
         }
         let carrier = Carrier::new(dfs, dfs, &ROOT, self.entry.attr.inode, Purpose::RestoreAsRoot);

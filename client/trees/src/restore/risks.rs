@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use super::steps::PARALLEL;
 use crate::diff::Difference;
 use crate::parallel::for_each;
+use crate::walk::Tolerate;
 
 /// A reason to warn before a restore.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -36,11 +37,9 @@ pub async fn restore_risks(
     let examine = |at: usize| async move {
         let Difference { before, after, data, .. } = &differences[at];
         let Some(lost) = before.as_ref().filter(|_| *data || after.is_none()) else { return Ok(()) };
-        match risk_of_losing(dfs, caller, lost, scheduled).await {
-            // Another client has removed it.
-            Err(error) if error.kind == ErrorKind::Stale => {}
-            risk => found.lock().extend(risk?.map(|risk| (risk, lost.path.clone()))),
-        }
+        // Another client may have removed it.
+        let risk = risk_of_losing(dfs, caller, lost, scheduled).await.tolerate(&[ErrorKind::Stale])?.flatten();
+        found.lock().extend(risk.map(|risk| (risk, lost.path.clone())));
         Ok(())
     };
     for_each(0..differences.len(), PARALLEL, examine).await?;

@@ -20,7 +20,7 @@ use crate::buckets::Carrier;
 use crate::buckets::grants::restored_access;
 use crate::pairing::OUTSIDE;
 use crate::parallel::for_each;
-use crate::walk::shown;
+use crate::walk::{Tolerate, shown};
 
 /// Steps in flight, which share the leader's log entries.
 pub(super) const PARALLEL: usize = 32;
@@ -182,10 +182,8 @@ impl<'a> Restorer<'a> {
 
     async fn set_attributes(&self, current: &Attr, want: &TreeEntry, model: Option<Access>) -> Result<()> {
         // The final mode can take away the write permission that an object's record needs.
-        let is_carried = match Box::pin(self.carrier.carry(want, current, false)).await {
-            Err(error) if error.kind == ErrorKind::AccessDenied => false,
-            carried => carried.map(|()| true)?,
-        };
+        let carried = Box::pin(self.carrier.carry(want, current, false)).await;
+        let is_carried = carried.tolerate(&[ErrorKind::AccessDenied])?.is_some();
         let copied = attributes::copy_with(self.dfs, self.dfs, self.caller, (&want.attr, model), current);
         if !(Box::pin(copied).await? && is_carried) {
             self.result.lock().inexact.push(want.path.clone());

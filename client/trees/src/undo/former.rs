@@ -12,7 +12,7 @@ use dfs_proto::msg::history::{ChangeAction, Snapshot};
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name, Timestamp};
 
 use crate::versions::names_of;
-use crate::walk::shown;
+use crate::walk::{Tolerate, shown};
 
 /// The time of a directory's move, its old path and its new one.
 type Move = (Timestamp, Vec<u8>, Vec<u8>);
@@ -29,15 +29,9 @@ pub async fn snapshot_at_former_path(
 ) -> Result<Option<Snapshot>> {
     let (names, (mut listed, _)) = (names_of(path)?, available_snapshots(dfs).await?);
     listed.retain(|snapshot| name.is_none_or(|name| *name == snapshot.name));
-    let mut former = match with_former_paths(dfs, &listed).await {
-        // The feed is off, or the key may not read it.
-        Err(error)
-            if matches!(error.kind, ErrorKind::NotSupported | ErrorKind::NotPermitted | ErrorKind::AccessDenied) =>
-        {
-            return Ok(None);
-        }
-        former => former?,
-    };
+    // The feed may be off, or the key may not be allowed to read it.
+    let unreadable = [ErrorKind::NotSupported, ErrorKind::NotPermitted, ErrorKind::AccessDenied];
+    let Some(mut former) = with_former_paths(dfs, &listed).await.tolerate(&unreadable)? else { return Ok(None) };
     former.retain(|snapshot| names_of(&snapshot.path).is_ok_and(|top| names.starts_with(&top)));
     former.sort_by_key(|snapshot| snapshot.taken);
     let chosen = match name {
