@@ -46,7 +46,7 @@ pub fn after_heartbeat(node: &Arc<Node>, leader: &Connection) {
     *reported = Some(Instant::now());
     let (node, leader) = (node.clone(), leader.clone());
     tokio::spawn(async move {
-        let request = CompressionRequest::Report(node.store.saving());
+        let request = CompressionRequest::Report(node.store.chunks.saving());
         match call_namenode(&leader, &request, INTERVAL).await {
             Ok(CompressionReply::After { seconds }) => {
                 node.compression.after_s.store(seconds, Ordering::Relaxed);

@@ -346,8 +346,8 @@ fn compose(node: &Node, group: GroupId, skew: Option<Skew>) -> (Heartbeat, u64) 
         boot: node.boot,
         addr: node.addr,
         volumes: node.store.volume_status(),
-        digests: node.store.digests_of(reported(node, group)),
-        open: node.store.unsealed_of(reported(node, group), UNSEALED_MAX),
+        digests: node.store.chunks.digests(reported(node, group)),
+        open: node.store.chunks.unsealed(reported(node, group), UNSEALED_MAX),
         outcomes,
         copying: node.orders.copying().into_iter().filter(|chunk| GroupId::of_chunk(*chunk) == group).collect(),
         scanned,
@@ -365,7 +365,7 @@ fn compose(node: &Node, group: GroupId, skew: Option<Skew>) -> (Heartbeat, u64) 
 async fn report(node: &Node, connection: &Connection, shards: &[u16]) -> Result<(), RpcError> {
     let only = reported(node, GroupId::of_namenode(connection.peer().id));
     for shard in shards {
-        let Some(view) = node.store.shard(only, usize::from(*shard)) else { continue };
+        let Some(view) = node.store.chunks.view(only, usize::from(*shard)) else { continue };
         // An empty shard also gets a page, which tells the leader that it has no replicas.
         let pages = view.replicas.len().div_ceil(SHARD_PAGE_MAX).max(1);
         for page in 0..pages {

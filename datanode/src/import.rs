@@ -38,10 +38,10 @@ impl Import {
                 );
             }
         }
-        let mut sealed = store.usable_volumes().into_iter().flat_map(|volume| store.sealed_on(volume));
+        let mut sealed = store.usable_volumes().into_iter().flat_map(|volume| store.chunks.sealed_on(volume));
         ensure!(
             sealed.all(|(_, chunk)| store.get(chunk).is_some_and(|replica| replica.epoch == epoch))
-                && store.unsealed(usize::MAX).iter().all(|replica| replica.epoch == epoch),
+                && store.chunks.unsealed(None, usize::MAX).iter().all(|replica| replica.epoch == epoch),
             "{} has replicas that are not from this backup; move its data directory and the contents of its volumes away",
             config.name
         );

@@ -142,11 +142,11 @@ async fn run(node: Arc<Node>, volume: usize) {
             replica.is_some_and(|replica| replica.is_sealed_on(volume) && replica.verified_s == verified_s)
         };
         queue.refresh(clock::now_s(), is_unchanged, || {
-            let mut replicas = node.store.sealed_on(volume);
+            let mut replicas = node.store.chunks.sealed_on(volume);
             let future_s = clock::now_s() + LOOK_INTERVAL_S;
             if replicas.iter().any(|(verified_s, _)| *verified_s > future_s) {
                 node.store.distrust_after(future_s);
-                replicas = node.store.sealed_on(volume);
+                replicas = node.store.chunks.sealed_on(volume);
             }
             replicas.retain(|(_, chunk)| !postponed.contains_key(chunk));
             replicas

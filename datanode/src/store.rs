@@ -53,8 +53,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use anyhow::{Context, bail};
 use dfs_proto::msg::data::{ReplicaState, ReplicaStatus};
-use dfs_proto::msg::groups::GroupId;
-use dfs_proto::msg::node::{ReplicaReport, ScrubStatus, SyncLatency, VolumeStatus};
+use dfs_proto::msg::node::{ScrubStatus, SyncLatency, VolumeStatus};
 use dfs_proto::{ChunkId, ClusterId, Epoch};
 use dfs_rpc::encryption::Encryption;
 use dfs_rpc::{DataDir, DataDirError};
@@ -81,7 +80,7 @@ use volume::{Volume, sync_dir};
 
 pub use append::{OpenChunk, SyncPace};
 pub use chunk_file::Batch;
-pub use chunks::{Replica, ShardView};
+pub use chunks::Replica;
 pub use copy::Incoming;
 pub use error::StoreError;
 pub use format::State;
@@ -98,7 +97,8 @@ pub struct Store {
     cluster: ClusterId,
     /// Indexed by volume number. The list only grows: a retired volume keeps its slot.
     volumes: RwLock<Vec<Arc<Volume>>>,
-    chunks: Chunks,
+    /// The table of replicas. Other modules can read it, and only the store changes it.
+    pub chunks: Chunks,
     frame_cache: FrameCache,
     descriptors: Descriptors,
     /// Chunks whose files are held open for appending and syncing.
@@ -228,29 +228,6 @@ impl Store {
         self.get(chunk).is_some_and(|replica| (replica.state, replica.epoch, replica.len, replica.lost) == wanted)
     }
 
-    pub fn digests_of(&self, only: Option<GroupId>) -> Vec<u64> {
-        self.chunks.digests(only)
-    }
-
-    #[cfg(test)]
-    pub fn digests(&self) -> Vec<u64> {
-        self.digests_of(None)
-    }
-
-    /// Open and damaged replicas, at most `max`.
-    pub fn unsealed(&self, max: usize) -> Vec<ReplicaReport> {
-        self.unsealed_of(None, max)
-    }
-
-    pub fn unsealed_of(&self, only: Option<GroupId>, max: usize) -> Vec<ReplicaReport> {
-        self.chunks.unsealed(only, max)
-    }
-
-    /// The replicas in one shard of the digest.
-    pub fn shard(&self, only: Option<GroupId>, shard: usize) -> Option<ShardView> {
-        self.chunks.view(only, shard)
-    }
-
     /// Numbers of the volumes that can be used.
     pub fn usable_volumes(&self) -> Vec<usize> {
         self.working_volumes().map(|volume| volume.number).collect()
@@ -259,11 +236,6 @@ impl Store {
     /// Whether every volume that takes new replicas is short of space.
     pub fn is_nearly_full(&self) -> bool {
         self.volumes().iter().filter(|volume| volume.is_writable()).all(|volume| volume.is_short_of_space())
-    }
-
-    /// The sealed replicas of a volume, each with the time of its last successful verification in seconds since 1970.
-    pub fn sealed_on(&self, volume: usize) -> Vec<(u64, ChunkId)> {
-        self.chunks.sealed_on(volume)
     }
 
     /// Makes the replicas due whose last verification is later than `time_s`, because the clock was set back.

@@ -34,7 +34,7 @@ pub async fn until(stop: CancellationToken, task: impl Future<Output = ()>) {
 /// Compares the replicas that the start took from an index with their files. Damage shows in the next heartbeat.
 pub async fn check_indexed(store: &Arc<Store>) {
     for shard in 0..DIGEST_SHARDS {
-        for batch in store.unchecked(shard).chunks(CHECK_BATCH) {
+        for batch in store.chunks.unchecked(shard).chunks(CHECK_BATCH) {
             let (batch, begun) = (batch.to_vec(), Instant::now());
             // A replica that cannot be checked now is checked at its first use, or by the scrubber.
             let _ =

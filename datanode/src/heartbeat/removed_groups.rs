@@ -10,7 +10,7 @@ use crate::node::Node;
 /// `leader` is the leader of group 0. A disk that returns later is cleared too.
 pub async fn clear(node: &Node, leader: &Connection) -> anyhow::Result<()> {
     let Ok(_alone) = node.sharing.clearing.try_lock() else { return Ok(()) };
-    let has_foreign_replicas = || node.store.digests_of(None) != node.store.digests_of(Some(GroupId::FIRST));
+    let has_foreign_replicas = || node.store.chunks.digests(None) != node.store.chunks.digests(Some(GroupId::FIRST));
     if !node.sharing.has_several_groups() && !has_foreign_replicas() {
         return Ok(());
     }
@@ -18,8 +18,8 @@ pub async fn clear(node: &Node, leader: &Connection) -> anyhow::Result<()> {
     let GroupsReply::Removed(numbers) = reply else { return Ok(()) };
     for group in GroupId::all().skip(1).filter(|group| numbers.contains(&(group.index() as u8))) {
         sharing::forget(node, group).await?;
-        let has_sealed = node.store.digests_of(Some(group)).iter().any(|digest| *digest != 0);
-        if has_sealed || !node.store.unsealed_of(Some(group), 1).is_empty() {
+        let has_sealed = node.store.chunks.digests(Some(group)).iter().any(|digest| *digest != 0);
+        if has_sealed || !node.store.chunks.unsealed(Some(group), 1).is_empty() {
             delete_replicas(node, group).await?;
         }
     }
@@ -28,7 +28,7 @@ pub async fn clear(node: &Node, leader: &Connection) -> anyhow::Result<()> {
 
 async fn delete_replicas(node: &Node, group: GroupId) -> anyhow::Result<()> {
     for shard in 0..DIGEST_SHARDS {
-        for replica in node.store.shard(Some(group), shard).map(|view| view.replicas).unwrap_or_default() {
+        for replica in node.store.chunks.view(Some(group), shard).map(|view| view.replicas).unwrap_or_default() {
             node.store.blocking(move |store| store.delete(replica.chunk, replica.epoch)).await??;
         }
     }

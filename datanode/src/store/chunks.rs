@@ -222,12 +222,12 @@ impl Chunks {
     }
 
     /// Inserts a replica, and returns the one that it replaces.
-    pub fn put(&self, chunk: ChunkId, replica: Replica) -> Option<Replica> {
+    pub(super) fn put(&self, chunk: ChunkId, replica: Replica) -> Option<Replica> {
         self.shard(chunk).lock().set(chunk, Some(replica))
     }
 
     /// Changes a replica in place. Returns its new state, or `None` if it does not exist.
-    pub fn update(&self, chunk: ChunkId, change: impl FnOnce(&mut Replica)) -> Option<Replica> {
+    pub(super) fn update(&self, chunk: ChunkId, change: impl FnOnce(&mut Replica)) -> Option<Replica> {
         let mut shard = self.shard(chunk).lock();
         let mut replica = shard.replicas.get(&chunk).copied()?;
         change(&mut replica);
@@ -235,17 +235,17 @@ impl Chunks {
         Some(replica)
     }
 
-    pub fn remove(&self, chunk: ChunkId) -> Option<Replica> {
+    pub(super) fn remove(&self, chunk: ChunkId) -> Option<Replica> {
         self.shard(chunk).lock().set(chunk, None)
     }
 
     /// Marks the replicas of a failed volume as lost.
-    pub fn lose_volume(&self, volume: usize) {
+    pub(super) fn lose_volume(&self, volume: usize) {
         self.replace_on(volume, |replica| Some(Replica { lost: true, ..replica }));
     }
 
     /// Forgets the replicas of a volume that was replaced.
-    pub fn forget_volume(&self, volume: usize) {
+    pub(super) fn forget_volume(&self, volume: usize) {
         self.replace_on(volume, |_| None);
     }
 
@@ -261,7 +261,7 @@ impl Chunks {
     }
 
     /// Treats the replicas that `selects` accepts as never verified.
-    pub fn distrust(&self, selects: impl Fn(&Replica) -> bool) {
+    pub(super) fn distrust(&self, selects: impl Fn(&Replica) -> bool) {
         for shard in &self.shards {
             let (mut shard, mut has_changed) = (shard.lock(), false);
             for replica in shard.replicas.values_mut().filter(|replica| selects(replica)) {
@@ -278,7 +278,7 @@ impl Chunks {
         self.matching(|replica| replica.volume == volume)
     }
 
-    /// The unchecked replicas of one shard.
+    /// The replicas of one shard that are known only from an index.
     pub fn unchecked(&self, shard: usize) -> Vec<ChunkId> {
         let shard = self.shards[shard].lock();
         shard.replicas.iter().filter(|(_, replica)| replica.unchecked).map(|(chunk, _)| *chunk).collect()
@@ -337,7 +337,8 @@ impl Chunks {
         Some(ShardView { digest: shard.digest(only), replicas: counted.map(|(chunk, r)| r.report(*chunk)).collect() })
     }
 
-    /// The sealed replicas of a volume that are not lost, each with the time of its last successful verification.
+    /// The sealed replicas of a volume that are not lost, each with the time of its last successful verification in
+    /// seconds since 1970.
     pub fn sealed_on(&self, volume: usize) -> Vec<(u64, ChunkId)> {
         let mut sealed = Vec::new();
         for shard in &self.shards {

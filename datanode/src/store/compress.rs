@@ -3,7 +3,6 @@
 use std::io;
 
 use dfs_proto::ChunkId;
-use dfs_proto::msg::compression::Saving;
 
 use super::chunk_file::ChunkFile;
 use super::format::{INDEX_START, State};
@@ -22,10 +21,6 @@ fn is_candidate(replica: &Replica) -> bool {
 }
 
 impl Store {
-    pub fn saving(&self) -> Saving {
-        self.chunks.saving()
-    }
-
     /// The replicas that have yet to be compressed or sampled.
     pub fn uncompressed(&self) -> Vec<(ChunkId, Replica)> {
         self.chunks.matching(is_candidate)

@@ -19,7 +19,8 @@ const PROBES: usize = 4;
 pub struct Reader {
     chunk: ChunkId,
     file: ChunkFile,
-    replica: Replica,
+    /// The replica's state when the reader was opened.
+    pub replica: Replica,
     /// Number of the frame to read next.
     next: u32,
     /// The chunk offset at which the frames returned so far end.
@@ -118,15 +119,6 @@ impl Store {
 }
 
 impl Reader {
-    /// The replica's state when the reader was opened.
-    pub fn replica(&self) -> &Replica {
-        &self.replica
-    }
-
-    pub fn is_sealed(&self) -> bool {
-        self.replica.state == State::Sealed
-    }
-
     /// Prefetches the frames of several short ranges, so that the disk reads them concurrently. The ranges are offsets
     /// and lengths. This is only advice, so errors are left to the reads.
     pub fn announce(&self, ranges: &[(u32, u32)]) {

@@ -90,11 +90,6 @@ impl Store {
         self.choose(chunk, found, other)
     }
 
-    /// The replicas of one digest shard that are known only from an index.
-    pub fn unchecked(&self, shard: usize) -> Vec<ChunkId> {
-        self.chunks.unchecked(shard)
-    }
-
     /// Looks up a replica. If it is known only from the index, compares it with its file first.
     pub fn check(&self, chunk: ChunkId) -> Result<Option<Replica>, StoreError> {
         match self.chunks.get(chunk) {

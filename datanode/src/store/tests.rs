@@ -300,7 +300,7 @@ fn a_seal_cuts_the_tail_takes_the_epoch_and_survives() {
     drop((open, store));
     let store = rig.open();
     assert_eq!(fs::metadata(rig.file(CHUNK)).unwrap().len(), data_offset(len));
-    assert_eq!(store.digests()[0x34], replica_digest(CHUNK, SECOND, len));
+    assert_eq!(store.chunks.digests(None)[0x34], replica_digest(CHUNK, SECOND, len));
     assert_eq!(read_all(&store, CHUNK).unwrap(), frames[..2]);
     assert_eq!(verify(&store, CHUNK).unwrap(), Verdict::Whole { epoch: SECOND, len });
 }
@@ -370,7 +370,7 @@ fn damage_in_a_sealed_chunk_is_found_marked_and_does_not_hide_the_good_frames() 
     let store = rig.open();
     let replica = store.get(CHUNK).unwrap();
     assert_eq!((replica.state, replica.whole), (State::Damaged, FRAME_MAX));
-    assert_eq!(store.digests()[0x34], 0);
+    assert_eq!(store.chunks.digests(None)[0x34], 0);
     assert!(matches!(store.local_file(CHUNK), Err(StoreError::NotSealed(_))), "readers here ask for single frames");
     let read = read_all(&store, CHUNK).unwrap();
     let good: Vec<_> = read.iter().map(|(frame, bytes)| frame.matches(CHUNK, bytes)).collect();
@@ -407,7 +407,7 @@ fn a_file_that_is_no_chunk_file_is_reported_as_bad_and_goes_by_order_only() {
     sealed(&rig.open(), &frames(CHUNK, &[100]));
     rig.overwrite(CHUNK, 0, &[9; 1024]);
     let store = rig.open();
-    let report = store.unsealed(10)[0];
+    let report = store.chunks.unsealed(None, 10)[0];
     assert_eq!((report.chunk, report.len, report.epoch, report.sealed), (CHUNK, 0, Epoch(0), false));
     assert!(rig.file(CHUNK).exists());
     assert_eq!(store.delete(CHUNK, SECOND).unwrap(), Deleted::Gone);
@@ -444,7 +444,7 @@ fn a_failed_sync_latches_the_volume_for_good() {
     assert_eq!(open.synced(), 0);
     assert!(matches!(store.sync_open(&open), Err(StoreError::VolumeFailed { .. })));
     assert!(matches!(store.append(&open, &frames[1..], 0), Err(StoreError::VolumeFailed { .. })));
-    assert!(store.unsealed(10).is_empty());
+    assert!(store.chunks.unsealed(None, 10).is_empty());
     assert!(store.volume_status()[0].failed.as_ref().is_some_and(|reason| reason.contains("sync")));
     assert_eq!(read_all(&store, CHUNK).unwrap(), frames[..1]);
     assert!(matches!(verify(&store, CHUNK), Err(StoreError::VolumeFailed { .. })));
@@ -529,7 +529,7 @@ fn nothing_is_ready_before_its_folder_is_synced() {
             matches!(store.create(CHUNK, FIRST, SyncPace::Prompt), Err(StoreError::VolumeFailed { .. })),
             "{folder}"
         );
-        assert!(store.unsealed(10).is_empty());
+        assert!(store.chunks.unsealed(None, 10).is_empty());
 
         let rig = Rig::with_volumes(1);
         let store = rig.open();
@@ -633,7 +633,7 @@ fn a_copy_is_a_replica_only_when_it_is_whole() {
     drop(store);
     let store = rig.open();
     assert_eq!(read_all(&store, CHUNK).unwrap(), frames);
-    assert_eq!(store.digests()[0x34], replica_digest(CHUNK, SECOND, end(&frames)));
+    assert_eq!(store.chunks.digests(None)[0x34], replica_digest(CHUNK, SECOND, end(&frames)));
 }
 
 #[test]

@@ -13,7 +13,7 @@ use dfs_rpc::buffers::Buffer;
 
 use crate::node::Node;
 use crate::source::{self, SourceError};
-use crate::store::{Store, StoreError};
+use crate::store::{State, Store, StoreError};
 
 /// Why a member could not be read.
 pub struct Miss {
@@ -64,7 +64,7 @@ fn read_local(store: &Store, range: Range) -> Result<Bytes, SourceError> {
         _ => SourceError::Here(error),
     };
     let mut reader = store.reader(range.chunk, Epoch::FIRST, range.offset, range.len).map_err(classify)?;
-    require_sealed(range, reader.is_sealed())?;
+    require_sealed(range, reader.replica.state == State::Sealed)?;
     let (mut verified, mut parts) = (Verified::new(range), Vec::new());
     while !verified.is_complete() {
         let batch = reader.next_batch().map_err(classify)?.ok_or_else(|| verified.too_short())?;

@@ -30,7 +30,7 @@ impl Records {
     }
 
     pub fn reply(&self) -> ReadReply {
-        ReadReply { len: self.reader.replica().len, sealed: self.reader.replica().state == State::Sealed }
+        ReadReply { len: self.reader.replica.len, sealed: self.reader.replica.state == State::Sealed }
     }
 
     /// Whether every range was read in full.

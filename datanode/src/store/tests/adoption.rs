@@ -27,7 +27,7 @@ fn an_interrupted_adoption_can_be_repeated_and_its_verification_survives_a_resta
     drop(store);
     joined(&new, 1).add_volume(&new.config, dir).unwrap();
     let store = new.open();
-    assert_eq!((read_all(&store, CHUNK).unwrap(), store.sealed_on(1)), (frames, vec![(0, CHUNK)]));
+    assert_eq!((read_all(&store, CHUNK).unwrap(), store.chunks.sealed_on(1)), (frames, vec![(0, CHUNK)]));
     drop(store);
 
     let former = joined(&old, 1);

@@ -50,14 +50,14 @@ fn a_move_that_stops_at_any_write_or_sync_leaves_exactly_one_good_replica() {
     for (access, passed) in (0..5).map(|n| (Access::Write, n)).chain((0..3).map(|n| (Access::Sync, n))) {
         let (rig, store) = labelled();
         copy_to(&store, "hdd", CHUNK);
-        let digests = store.digests();
+        let digests = store.chunks.digests(None);
         store.faults.plan_after(access, passed, Errno::IO);
         let _ = store.move_to_class(CHUNK, &class("ssd"));
         assert_eq!(store.usable_volumes().len(), 1, "{access:?} {passed} was not reached");
         drop(store);
         fs::remove_file(rig.config.data_dir.join("VOLUMES")).unwrap();
         let store = rig.open();
-        assert_eq!((store.digests(), read_all(&store, CHUNK).unwrap()), (digests, frames(CHUNK, &[100])));
+        assert_eq!((store.chunks.digests(None), read_all(&store, CHUNK).unwrap()), (digests, frames(CHUNK, &[100])));
         let files = store.volumes().iter().filter(|volume| volume.chunk_path(CHUNK).exists()).count();
         assert_eq!(files, 1, "{access:?} {passed}");
         assert!(matches!(store.move_to_class(CHUNK, &class("ssd")).unwrap(), Moved::Yes | Moved::Needless));

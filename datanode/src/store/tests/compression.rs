@@ -43,7 +43,7 @@ fn assert_whole(store: &Store) {
 #[test]
 fn readers_get_the_same_frames_before_during_and_after_the_compression() {
     let ((rig, store), frames) = (plain(), content());
-    let (digests, old) = (store.digests(), store.get(CHUNK).unwrap());
+    let (digests, old) = (store.chunks.digests(None), store.get(CHUNK).unwrap());
     let mut running = store.short_reader(CHUNK, FIRST, 0, 1).unwrap();
     assert!(store.compress(CHUNK).unwrap() && !store.compress(CHUNK).unwrap());
     assert!(running.next_batch().unwrap().unwrap().data == frames[0].1);
@@ -55,14 +55,14 @@ fn readers_get_the_same_frames_before_during_and_after_the_compression() {
         );
     }
     assert!(matches!(store.local_file(CHUNK), Err(StoreError::Compressed(_))));
-    let saving = store.saving();
+    let saving = store.chunks.saving();
     assert!(saving.plain_bytes == u64::from(old.len) && fs::metadata(rig.file(CHUNK)).unwrap().len() < 10_000);
     drop(store);
     let store = rig.open();
     assert_whole(&store);
-    assert_eq!((store.digests(), store.saving()), (digests, saving));
+    assert_eq!((store.chunks.digests(None), store.chunks.saving()), (digests, saving));
     store.delete(CHUNK, SECOND).unwrap();
-    assert_eq!(store.saving().plain_bytes, 0);
+    assert_eq!(store.chunks.saving().plain_bytes, 0);
 }
 
 #[test]

@@ -15,8 +15,8 @@ fn a_replica_shorter_than_its_seal_order_is_short_and_stays_so() {
         for _ in 0..2 {
             assert!(matches!(store.seal(CHUNK, SECOND, 101), Err(StoreError::Short { here: 100, asked: 101, .. })));
         }
-        assert_eq!(store.digests()[0x34], 0);
-        let report = store.unsealed(10)[0];
+        assert_eq!(store.chunks.digests(None)[0x34], 0);
+        let report = store.chunks.unsealed(None, 10)[0];
         assert_eq!((report.len, report.sealed, report.epoch), (100, false, FIRST));
         drop(store);
         store = rig.open();

@@ -18,7 +18,7 @@ fn filled() -> (Rig, Vec<u64>) {
     let rig = Rig::with_volumes(1);
     let store = rig.open();
     (1..=REPLICAS).for_each(|id| add(&store, ChunkId(id)));
-    (rig, store.digests())
+    (rig, store.chunks.digests(None))
 }
 
 fn opened(store: &Store) -> usize {
@@ -41,7 +41,7 @@ fn a_start_opens_only_the_open_replicas_and_a_fixed_number_of_sealed_ones() {
     let (rig, digests) = filled();
     drop(rig.open().create(ChunkId(999), FIRST, SyncPace::Prompt).unwrap());
     let store = rig.open();
-    assert_eq!((opened(&store), store.digests()), (CHECKED_AT_START + 1, digests));
+    assert_eq!((opened(&store), store.chunks.digests(None)), (CHECKED_AT_START + 1, digests));
     let last = ChunkId(REPLICAS);
     for _ in 0..2 {
         assert_eq!(read_all(&store, last).unwrap(), frames(last, &[100, 50]));
@@ -57,7 +57,7 @@ fn after_a_power_cut_the_start_opens_the_files_whose_records_were_lost() {
     index.write_all_at(&[0; 60], 48 * 150).unwrap();
     for lost in [3 + 2, 0] {
         let store = rig.open();
-        assert_eq!((opened(&store), store.digests()), (CHECKED_AT_START + lost, digests.clone()));
+        assert_eq!((opened(&store), store.chunks.digests(None)), (CHECKED_AT_START + lost, digests.clone()));
     }
 }
 
@@ -95,14 +95,14 @@ async fn damage_behind_a_valid_record_is_found_at_the_first_use_or_in_the_backgr
     rig.overwrite(overwritten, 0, &[9; 1024]);
     rig.overwrite(unused, 0, &[9; 1024]);
     let store = Arc::new(rig.open());
-    assert!(store.unsealed(10).is_empty());
+    assert!(store.chunks.unsealed(None, 10).is_empty());
     assert!(matches!(store.local_file(truncated), Err(StoreError::NotSealed(_))));
     assert!(matches!(store.seal(overwritten, SECOND, 150), Err(StoreError::Damaged { .. })));
-    assert_eq!(store.unsealed(10).len(), 2);
+    assert_eq!(store.chunks.unsealed(None, 10).len(), 2);
     crate::upkeep::check_indexed(&store).await;
-    assert_eq!((store.unsealed(10).len(), opened(&store)), (3, REPLICAS as usize));
+    assert_eq!((store.chunks.unsealed(None, 10).len(), opened(&store)), (3, REPLICAS as usize));
     drop(store);
-    assert_eq!(rig.open().unsealed(10).len(), 3);
+    assert_eq!(rig.open().chunks.unsealed(None, 10).len(), 3);
 }
 
 #[test]
@@ -113,12 +113,12 @@ fn a_new_epoch_and_damage_outlast_the_loss_of_all_unsynced_records() {
     rig.flip(damaged, data_offset(7));
     assert!(matches!(verify(&store, damaged).unwrap(), Verdict::Damaged { .. }));
     store.seal(shortened, Epoch(3), 100).unwrap();
-    let digests = store.digests();
+    let digests = store.chunks.digests(None);
     drop(store);
     // The two withdrawals were synced, and the new record after them was not.
     OpenOptions::new().write(true).open(index_path(&rig)).unwrap().set_len(48 * (REPLICAS + 2)).unwrap();
     let store = rig.open();
-    assert_eq!((opened(&store), store.digests()), (CHECKED_AT_START + 2, digests));
+    assert_eq!((opened(&store), store.chunks.digests(None)), (CHECKED_AT_START + 2, digests));
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn the_index_is_rewritten_when_most_records_are_superseded() {
     assert_eq!(fs::metadata(index_path(&rig)).unwrap().len(), 48 * REPLICAS);
     drop(store);
     let store = rig.open();
-    assert_eq!((opened(&store), store.digests()), (CHECKED_AT_START, digests));
+    assert_eq!((opened(&store), store.chunks.digests(None)), (CHECKED_AT_START, digests));
 }
 
 #[test]

@@ -15,7 +15,7 @@ fn a_replica_moves_to_another_volume_and_the_emptied_one_stays_out_over_a_restar
     let store = rig.open();
     sealed(&store, &frames);
     let from = replica_of(&store, CHUNK).volume;
-    let digests = store.digests();
+    let digests = store.chunks.digests(None);
     let dir = rig.config.volumes[from].clone();
     store.drain_volume(&dir).unwrap();
     assert!(matches!(store.drain_volume(&rig.config.volumes[1 - from]), Err(VolumeError::Only(_))));
@@ -23,13 +23,13 @@ fn a_replica_moves_to_another_volume_and_the_emptied_one_stays_out_over_a_restar
     assert!(!store.retire_volume(from).unwrap());
     assert_eq!(store.move_replica(CHUNK).unwrap(), Moved::Yes);
     assert_eq!(replica_of(&store, CHUNK).volume, 1 - from);
-    assert_eq!((read_all(&store, CHUNK).unwrap(), store.digests()), (frames.clone(), digests.clone()));
+    assert_eq!((read_all(&store, CHUNK).unwrap(), store.chunks.digests(None)), (frames.clone(), digests.clone()));
     assert!(store.retire_volume(from).unwrap());
     assert_eq!(store.volume_status().len(), 1);
     drop(store);
     let store = rig.open();
     assert_eq!(store.volume_status().len(), 1);
-    assert_eq!((read_all(&store, CHUNK).unwrap(), store.digests()), (frames, digests));
+    assert_eq!((read_all(&store, CHUNK).unwrap(), store.chunks.digests(None)), (frames, digests));
     // The directory can be added again as an ordinary volume.
     let number = store.add_volume(&rig.config, &dir).unwrap().unwrap();
     store.scan_added(number);
@@ -85,7 +85,7 @@ fn a_volume_whose_folder_vanishes_fails_and_a_new_disk_takes_its_place() {
     store.maintain(0);
     let status = &store.volume_status()[from];
     assert!(status.failed.as_ref().is_some_and(|reason| reason.contains("is missing")), "{status:?}");
-    assert!(replica_of(&store, CHUNK).lost && store.digests().iter().all(|digest| *digest == 0));
+    assert!(replica_of(&store, CHUNK).lost && store.chunks.digests(None).iter().all(|digest| *digest == 0));
 
     // A directory with other content is refused, and a new, empty disk is accepted.
     fs::create_dir(&dir).unwrap();
@@ -139,7 +139,7 @@ fn a_failed_volume_that_is_in_order_again_comes_back_with_its_replicas() {
     sealed(&store, &frames);
     let from = replica_of(&store, CHUNK).volume;
     let dir = rig.config.volumes[from].clone();
-    let digests = store.digests();
+    let digests = store.chunks.digests(None);
     fs::rename(&dir, dir.with_extension("pulled")).unwrap();
     store.maintain(0);
     assert!(matches!(store.add_volume(&rig.config, &dir), Err(VolumeError::DataDir(DataDirError::Empty(_)))));
@@ -147,7 +147,7 @@ fn a_failed_volume_that_is_in_order_again_comes_back_with_its_replicas() {
     assert!(matches!(store.replace_volume(&rig.config, &dir), Err(VolumeError::SameDisk(_))));
     let number = store.add_volume(&rig.config, &dir).unwrap().unwrap();
     store.scan_added(number);
-    assert_eq!((read_all(&store, CHUNK).unwrap(), store.digests()), (frames, digests));
+    assert_eq!((read_all(&store, CHUNK).unwrap(), store.chunks.digests(None)), (frames, digests));
     assert_eq!(replica_of(&store, CHUNK).verified_s, 0);
     assert!(store.volume_status().iter().all(|volume| volume.failed.is_none()));
 }
@@ -259,7 +259,7 @@ fn a_file_that_is_put_back_counts_only_when_it_is_complete_and_intact() {
     let (rig, frames) = (Rig::with_volumes(1), frames(CHUNK, &[1000, 1000]));
     let store = rig.open();
     sealed(&store, &frames);
-    let (path, digests) = (rig.file(CHUNK), store.digests());
+    let (path, digests) = (rig.file(CHUNK), store.chunks.digests(None));
     let copy = fs::read(&path).unwrap();
     rig.flip(CHUNK, data_offset(1500));
     let flipped = fs::read(&path).unwrap();
@@ -277,5 +277,5 @@ fn a_file_that_is_put_back_counts_only_when_it_is_complete_and_intact() {
     assert_eq!(put_back(&flipped), State::Damaged);
     assert_eq!(put_back(&copy[..copy.len() - 1]), State::Damaged);
     assert_eq!(put_back(&copy), State::Sealed);
-    assert_eq!((read_all(&store, CHUNK).unwrap(), store.digests()), (frames, digests));
+    assert_eq!((read_all(&store, CHUNK).unwrap(), store.chunks.digests(None)), (frames, digests));
 }
