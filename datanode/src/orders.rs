@@ -20,6 +20,7 @@ use tracing::{Instrument, debug, info, info_span, warn};
 
 use crate::node::Node;
 use crate::pacing::Pacer;
+use crate::replicate::CopyOrder;
 use crate::scrub::{self, Speed};
 use crate::store::{Deleted, RecoveredRecords, StoreError, Verdict};
 use crate::upkeep::until;
@@ -256,12 +257,10 @@ async fn carry_out(node: &Arc<Node>, order: Order) {
         Order::Delete { chunk, epoch } => delete(node, chunk, epoch).await,
         Order::Verify { chunk, epoch, len } => verify(node, chunk, epoch, len).await,
         Order::Copy { chunk, epoch, len, sources, capability } => {
-            let copy = replicate::CopyOrder { chunk, epoch, len, sources, capability };
-            Some(replicate::copy(node, copy, None).await)
+            Some(replicate::copy(node, CopyOrder { chunk, epoch, len, sources, capability, class: None }).await)
         }
         Order::CopyToClass { chunk, epoch, len, sources, capability, class } => {
-            let copy = replicate::CopyOrder { chunk, epoch, len, sources, capability };
-            Some(replicate::copy(node, copy, Some(class)).await)
+            Some(replicate::copy(node, CopyOrder { chunk, epoch, len, sources, capability, class: Some(class) }).await)
         }
         Order::MoveToClass { chunk, class, .. } => crate::classes::move_replica(node, chunk, class).await,
         Order::Compact { chunk, epoch, pieces, sources } => Some(

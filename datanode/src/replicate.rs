@@ -29,17 +29,18 @@ pub struct CopyOrder {
     /// The sources, in the order in which to try them.
     pub sources: Vec<ReplicaAt>,
     pub capability: Capability,
+    pub class: Option<Class>,
 }
 
 /// Executes a copy order. The outcome reports a verified and synced replica, or the reason for the failure.
-pub async fn copy(node: &Arc<Node>, order: CopyOrder, class: Option<Class>) -> Outcome {
+pub async fn copy(node: &Arc<Node>, order: CopyOrder) -> Outcome {
     let &CopyOrder { chunk, epoch, len, .. } = &order;
     if already_here(node, chunk, epoch, len).await {
         return Outcome::Copied { chunk, epoch, len };
     }
     let mut bad_sources = Vec::new();
     let began = tokio::time::Instant::now();
-    let fetched = fetch(node, &order, class, &mut bad_sources).await;
+    let fetched = fetch(node, &order, &mut bad_sources).await;
     events::finished(&events::COPY, chunk, began.elapsed(), fetched.is_err());
     match fetched {
         Ok(()) => {
@@ -65,17 +66,9 @@ pub async fn already_here(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, len: u
     matches!(verdict, Ok(Verdict::Whole { epoch: here, len: found }) if (here, found) == (epoch, len))
 }
 
-async fn fetch(
-    node: &Arc<Node>,
-    order: &CopyOrder,
-    class: Option<Class>,
-    bad_sources: &mut Vec<NodeId>,
-) -> Result<(), String> {
-    let &CopyOrder { chunk, epoch, len, .. } = order;
-    let begin = node.store.blocking(move |store| match &class {
-        Some(class) => store.begin_copy_to(class, chunk, epoch, len),
-        None => store.begin_copy(chunk, epoch, len),
-    });
+async fn fetch(node: &Arc<Node>, order: &CopyOrder, bad_sources: &mut Vec<NodeId>) -> Result<(), String> {
+    let (&CopyOrder { chunk, epoch, len, .. }, class) = (order, order.class.clone());
+    let begin = node.store.blocking(move |store| store.begin_copy_to(class.as_ref(), chunk, epoch, len));
     let mut incoming = begin.await.flatten().map_err(|error| error.to_string())?;
     let mut reasons = Vec::new();
     // This datanode is a source too if every replica is damaged. The loop repeats as long as a round makes progress,

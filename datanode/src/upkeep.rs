@@ -16,7 +16,7 @@ use crate::node::Node;
 use crate::store::Store;
 
 /// This equals the kernel's timeout for hung tasks. A disk that is only busy responds sooner.
-const HANGS: Duration = Duration::from_secs(120);
+pub const HANGS: Duration = Duration::from_secs(120);
 
 /// The number of replicas that `check_indexed` checks between two pauses, and the pause as a multiple of the time that
 /// they took.
@@ -93,14 +93,10 @@ pub async fn unlock_volumes(node: Arc<Node>, stop: CancellationToken) {
     }
 }
 
-/// Returns when a disk has not responded for `HANGS`, not even with an error. A cloud volume or a failing controller
+/// Returns when a disk has not responded for `patience`, not even with an error. A cloud volume or a failing controller
 /// can hang like that. Such a disk blocks every thread that uses it, and eventually all threads of the process. The
 /// datanode must then exit, because only then does the leader consider it dead and copy its replicas.
-pub async fn find_hanging(store: &Arc<Store>) -> anyhow::Error {
-    find_hanging_for(store, HANGS).await
-}
-
-pub(crate) async fn find_hanging_for(store: &Arc<Store>, patience: Duration) -> anyhow::Error {
+pub async fn find_hanging(store: &Arc<Store>, patience: Duration) -> anyhow::Error {
     loop {
         let answer = |volume| store.blocking(move |store| store.await_answer(volume));
         let answers = join_all(store.usable_volumes().into_iter().map(answer));

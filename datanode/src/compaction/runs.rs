@@ -127,9 +127,6 @@ impl Cut {
     /// `WrongDigest`, or `NotContiguous` if wanted bytes before the frame are missing.
     pub fn take(&mut self, frame: &FrameHeader, bytes: &Bytes) -> Result<(), StoreError> {
         let Cut { chunk, ranges, parts } = self;
-        if ranges.front().is_none_or(|range| range.start >= frame.end()) {
-            return Ok(());
-        }
         let mut verified = false;
         while let Some(range) = ranges.front_mut().filter(|range| range.start < frame.end()) {
             if range.start < frame.offset {

@@ -29,6 +29,7 @@ struct Saved {
     groups: Vec<GroupEntry>,
 }
 
+#[derive(Default)]
 pub struct Sharing {
     /// A group leaves this list only when group 0 has removed it, and none changes its genesis.
     groups: Mutex<Vec<GroupEntry>>,
@@ -46,12 +47,7 @@ impl Sharing {
             .ok()
             .and_then(|text| toml::from_str(&text).ok())
             .unwrap_or_default();
-        Sharing {
-            groups: Mutex::new(merged(Vec::new(), saved.groups)),
-            promises: Mutex::default(),
-            saving: Default::default(),
-            clearing: Default::default(),
-        }
+        Sharing { groups: Mutex::new(merged(Vec::new(), saved.groups)), ..Sharing::default() }
     }
 
     pub fn has_several_groups(&self) -> bool {

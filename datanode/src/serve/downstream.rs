@@ -1,6 +1,7 @@
 //! Forwards an append stream to the rest of the chain, and receives its acknowledgements.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -196,21 +197,23 @@ async fn acks(
     let failed = |kind, text: &str| Failure { node: next, error: WireError::new(kind, text) };
     let (mut written, mut synced) = (0, 0);
     let mut quiet_since = Instant::now();
-    let mut event = Box::pin(receive(recv));
     loop {
-        let received = tokio::time::timeout(LOOK_INTERVAL, &mut event).await;
-        let (owes_bytes, owes_sync) =
-            (owed.written.load(Ordering::Acquire) > written, owed.synced.load(Ordering::Acquire) > synced);
-        let Ok((back, received)) = received else {
+        let is_owed = || (owed.written.load(Ordering::Acquire) > written, owed.synced.load(Ordering::Acquire) > synced);
+        // The same future is polled across timeouts, because dropping it would lose bytes.
+        let mut event = pin!(recv.recv_optional());
+        let received = loop {
+            if let Ok(received) = tokio::time::timeout(LOOK_INTERVAL, &mut event).await {
+                break received;
+            }
+            let (owes_bytes, owes_sync) = is_owed();
             let disk = if owes_sync { SYNC_DEADLINE } else { WRITE_DEADLINE };
             if !owes_bytes && !owes_sync {
                 quiet_since = Instant::now();
             } else if quiet_since.elapsed() > disk + allowance {
                 return Err(failed(ErrorKind::Timeout, "the next datanode in the write pipeline is not responding"));
             }
-            continue;
         };
-        recv = back;
+        let (owes_bytes, owes_sync) = is_owed();
         quiet_since = Instant::now();
         match received.map_err(|error| Failure { node: next, error: error.to_wire() })? {
             Some(AppendEvent::Ack { written: w, synced: s }) => {
@@ -228,14 +231,7 @@ async fn acks(
             None if owes_bytes || owes_sync => return Err(failed(ErrorKind::Unavailable, ENDED_EARLY)),
             None => return Ok(()),
         }
-        event = Box::pin(receive(recv));
     }
-}
-
-/// Receives one event. The future owns the stream, so that it can be polled across timeouts without losing bytes.
-async fn receive(mut recv: RecvStream) -> (RecvStream, Result<Option<AppendEvent>, RpcError>) {
-    let event = recv.recv_optional().await;
-    (recv, event)
 }
 
 #[cfg(test)]

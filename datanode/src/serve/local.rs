@@ -14,13 +14,10 @@ use dfs_rpc::{Handler, LocalListener, LocalStream, RpcError};
 use tokio_util::sync::CancellationToken;
 use tracing::{Instrument, info_span, warn};
 
-use super::same_host::{self, Room, Stranger};
+use super::same_host::{self, Stranger};
 use super::{DataService, within};
 use crate::monitoring::events;
 use crate::node::Node;
-
-/// Each client on this machine takes one slot, and so does each stream.
-const ROOM: Room = Room { places: 1024, strangers: 64 };
 
 /// The size of a `LocalHello`, with a margin.
 const HELLO_MAX: usize = 256;
@@ -46,7 +43,7 @@ pub async fn run(service: Arc<DataService>, stop: CancellationToken, drain: Dura
     };
     let ended = stop.clone();
     let receive = move |stream, stranger| receive(service.clone(), stream, stranger, ended.clone());
-    same_host::keep(listener, ROOM, receive, stop, drain).instrument(info_span!("local")).await;
+    same_host::keep(listener, receive, stop, drain).instrument(info_span!("local")).await;
 }
 
 /// Checks the peer's ticket, and then serves the use that it asks for.
@@ -101,12 +98,9 @@ async fn open(
     let is_allowed = access.allows(Access::Read)
         || (access.allows(Access::Range { offset: 0, len: opened.0.len })
             && node.store.is_sealed_at(chunk, opened.0.len));
-    match is_allowed {
-        true => Ok(opened),
-        false => {
-            Err(WireError::new(ErrorKind::Forbidden, format!("the capability covers only a part of chunk {chunk}")))
-        }
-    }
+    let partial =
+        || WireError::new(ErrorKind::Forbidden, format!("the capability covers only a part of chunk {chunk}"));
+    is_allowed.then_some(opened).ok_or_else(partial)
 }
 
 async fn send(

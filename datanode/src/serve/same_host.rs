@@ -22,6 +22,12 @@ const TICKET: Duration = Duration::from_secs(LOCAL_TICKET_S);
 /// The most tickets that are valid at one time. A client asks for one before it connects.
 const TICKETS_MAX: usize = 1024;
 
+/// The limit for connections that have presented a ticket. Each client on this machine takes one slot, and so does each
+/// stream. A client that gets no slot uses QUIC.
+const PLACES_MAX: usize = 1024;
+/// The limit for connections that have not presented a ticket yet. Any process can open those, so they must not use up
+/// `PLACES_MAX`.
+const STRANGERS_MAX: usize = 64;
 /// The pause after a failed accept, for example until a file descriptor is free again.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -72,15 +78,6 @@ impl<T> Default for Tickets<T> {
     }
 }
 
-/// The limits on concurrent local connections.
-pub struct Room {
-    /// The limit for connections that have presented a ticket. A client that gets no slot uses QUIC.
-    pub places: usize,
-    /// The limit for connections that have not presented a ticket yet. Any process can open those, so they must not use
-    /// up `places`.
-    pub strangers: usize,
-}
-
 /// A connection that has not presented a ticket yet. Dropping it frees its slot.
 pub struct Stranger {
     _among_strangers: OwnedSemaphorePermit,
@@ -95,27 +92,22 @@ impl Stranger {
             debug!("connection rejected: missing or invalid ticket");
             return None;
         };
-        match self.places.try_acquire_owned() {
-            Ok(place) => Some((place, connection)),
-            Err(_) => {
-                debug!("connection rejected: the connection limit is reached");
-                None
-            }
-        }
+        let place = self.places.try_acquire_owned();
+        let place = place.inspect_err(|_| debug!("connection rejected: the connection limit is reached")).ok()?;
+        Some((place, connection))
     }
 }
 
 /// Accepts and serves connections until `stop`. Open connections then get `drain` to finish.
 pub async fn keep<F>(
     listener: LocalListener,
-    room: Room,
     receive: impl Fn(LocalStream, Stranger) -> F,
     stop: CancellationToken,
     drain: Duration,
 ) where
     F: Future<Output = Result<(), RpcError>> + Send + 'static,
 {
-    let (places, strangers) = (Arc::new(Semaphore::new(room.places)), Arc::new(Semaphore::new(room.strangers)));
+    let (places, strangers) = (Arc::new(Semaphore::new(PLACES_MAX)), Arc::new(Semaphore::new(STRANGERS_MAX)));
     let mut guests = JoinSet::new();
     loop {
         let arrived = tokio::select! {

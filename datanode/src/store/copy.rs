@@ -58,9 +58,15 @@ impl Store {
         self.begin(chunk, epoch, len, Purpose::Data, Target::ANY)
     }
 
-    /// As `begin_copy`, on a volume of this class if one has space.
-    pub fn begin_copy_to(&self, class: &Class, chunk: ChunkId, epoch: Epoch, len: u32) -> Result<Incoming, StoreError> {
-        self.begin(chunk, epoch, len, Purpose::Data, Target { class: Some(class), ..Target::ANY })
+    /// As `begin_copy`, on a volume of the class if there is one with space.
+    pub fn begin_copy_to(
+        &self,
+        class: Option<&Class>,
+        chunk: ChunkId,
+        epoch: Epoch,
+        len: u32,
+    ) -> Result<Incoming, StoreError> {
+        self.begin(chunk, epoch, len, Purpose::Data, Target { class, ..Target::ANY })
     }
 
     /// As `begin_copy`, for the result of a compaction.

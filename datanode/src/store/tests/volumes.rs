@@ -232,7 +232,7 @@ fn a_disk_that_neither_works_nor_fails_is_found() {
     let store = Arc::new(rig.open());
     let hanging = store.faults.hanging.lock();
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_time().build().unwrap();
-    let found = runtime.block_on(crate::upkeep::find_hanging_for(&store, Duration::from_millis(20)));
+    let found = runtime.block_on(crate::upkeep::find_hanging(&store, Duration::from_millis(20)));
     assert!(found.to_string().contains("has not responded"), "{found}");
     drop(hanging);
 }
