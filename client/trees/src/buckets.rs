@@ -23,7 +23,7 @@ use dfs_proto::{
 use parking_lot::Mutex;
 
 use crate::diff::xattrs_where;
-use crate::walk::Tolerate;
+use crate::walk::{Tolerate, split_names};
 
 /// The cache of directories starts again at this size.
 const CACHED_MAX: usize = 32_768;
@@ -277,12 +277,7 @@ impl<'a> Carrier<'a> {
 
     /// Derives a directory's bucket from its parent's, so that its entries need no walk from the top.
     pub async fn enter(&self, directory: &TreeEntry) -> Result<()> {
-        let names = directory
-            .path
-            .split(|byte| *byte == b'/')
-            .filter(|name| !name.is_empty())
-            .map(Name::new)
-            .collect::<std::result::Result<Vec<_>, _>>()?;
+        let names = split_names(&directory.path)?;
         let above = self.bucket_of(directory).await?;
         let own = if names.len() <= RESOLVE_NAMES_MAX { self.bucket_at(&directory.attr, &names).await? } else { None };
         self.cache(present(directory.attr.inode), own.or(above));

@@ -50,6 +50,11 @@ pub struct Difference {
 }
 
 impl Difference {
+    pub(crate) fn new(kind: DiffKind, [before, after]: [Option<&TreeEntry>; 2], aspects: Aspects) -> Difference {
+        let Aspects { data, permissions, xattrs, mtime } = aspects;
+        Difference { kind, before: before.cloned(), after: after.cloned(), data, permissions, xattrs, mtime }
+    }
+
     /// The entry in the second tree, or in the first if it was removed.
     pub fn entry(&self) -> &TreeEntry {
         self.after.as_ref().or(self.before.as_ref()).expect("a difference has at least one side")
@@ -235,16 +240,7 @@ pub(crate) async fn differences(
             None => Aspects::default(),
         };
         if kind != DiffKind::Changed || aspects != Aspects::default() {
-            let Aspects { data, permissions, xattrs, mtime } = aspects;
-            found.push(Difference {
-                kind,
-                before: before.cloned(),
-                after: after.cloned(),
-                data,
-                permissions,
-                xattrs,
-                mtime,
-            });
+            found.push(Difference::new(kind, [before, after], aspects));
         }
     }
     found.sort_by(|a, b| (&a.entry().path, a.kind).cmp(&(&b.entry().path, b.kind)));
@@ -305,6 +301,6 @@ pub(crate) async fn xattrs_where(
 pub(crate) struct Aspects {
     pub data: bool,
     pub permissions: bool,
-    xattrs: bool,
-    mtime: bool,
+    pub xattrs: bool,
+    pub mtime: bool,
 }

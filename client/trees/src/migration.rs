@@ -111,10 +111,8 @@ impl Migration<'_> {
         if is_junction(self.dfs, top) {
             return Ok(Vec::new());
         }
-        match ask(self.dfs, MigrationRequest::ListMounts(top)).await? {
-            MigrationReply::Mounts(mounts) => Ok(mounts),
-            _ => Err(unexpected_answer("ListMounts")),
-        }
+        let reply = ask(self.dfs, MigrationRequest::ListMounts(top)).await?;
+        expect_reply!(reply, MigrationReply::Mounts(mounts) => mounts, "ListMounts")
     }
 
     /// Lets the writers continue at once after `run` has been cancelled.

@@ -275,15 +275,10 @@ impl Restore {
             let mut of_path = self.differences[start..].iter_mut().take_while(|it| it.entry().path == want.path);
             match of_path.find(|it| it.after.is_some()) {
                 Some(known) => known.xattrs = true,
-                None => added.push(Difference {
-                    kind: DiffKind::Changed,
-                    before: Some(have.clone()),
-                    after: Some(want.clone()),
-                    data: false,
-                    permissions: false,
-                    xattrs: true,
-                    mtime: false,
-                }),
+                None => {
+                    let aspects = Aspects { xattrs: true, ..Aspects::default() };
+                    added.push(Difference::new(DiffKind::Changed, [Some(have), Some(want)], aspects));
+                }
             }
         }
         self.differences.append(&mut added);

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use super::{Carrier, Xattrs, binding, is, is_record};
 use crate::diff::{Difference, xattrs_where};
 use crate::parallel::for_each;
+use crate::walk::split_names;
 
 const PARALLEL: usize = 32;
 
@@ -138,6 +139,5 @@ fn path_in_snapshot(directories: &Directories<'_>, path: &[u8]) -> Option<Vec<u8
 }
 
 fn names(bucket: &[u8], below: &[u8]) -> Result<Vec<Name>> {
-    let all = [bucket, below].into_iter().flat_map(|path| path.split(|byte| *byte == b'/'));
-    all.filter(|name| !name.is_empty()).map(|name| Ok(Name::new(name)?)).collect()
+    split_names(&[bucket, b"/", below].concat())
 }

@@ -204,11 +204,11 @@ impl Content<'_> {
 
     /// The fingerprints reveal an inexact result.
     pub async fn set_attributes(&self, want: &Attr, current: &Attr) -> Result<()> {
-        Box::pin(attributes::copy(self.source, self.target, &ROOT, want, current)).await?;
+        Box::pin(attributes::copy(self.source, self.target, &ROOT, (want, None), current)).await?;
         // The mark has closed the directory, and the leader does not let the first change reopen it for S3's guest.
         if want.kind == FileKind::Directory && want.xattrs.contains(XattrKinds::ACCESS_ACL) && is_unfinished(current) {
             let reopened = self.target.getattr(&ROOT, current.inode).await?;
-            Box::pin(attributes::copy(self.source, self.target, &ROOT, want, &reopened)).await?;
+            Box::pin(attributes::copy(self.source, self.target, &ROOT, (want, None), &reopened)).await?;
         }
         Ok(())
     }

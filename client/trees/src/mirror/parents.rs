@@ -1,6 +1,6 @@
 //! Compares the parents of a mirror's two directories, because a pass does not copy their permissions.
 
-use dfs_client::api::history::protection;
+use dfs_client::api::history::protection::closed_parents;
 use dfs_client::{AccessAcl, Result};
 use dfs_proto::msg::gateway::FilePermissions;
 use dfs_proto::{Attr, XattrKinds};
@@ -21,20 +21,16 @@ impl Mirror<'_> {
 
     /// Whether a user whom a parent keeps out of the source may be able to enter the target.
     pub async fn widens_access(&self) -> Result<bool> {
-        let (source, mut guards) = (self.source, self.target.parents().await?);
+        let (source, target) = (self.source, self.target);
+        let mut guards = closed_parents(&target.dfs, target.directory).await?;
         // The target gets these permissions.
         guards.push(source.permissions(&source.dfs.getattr(&ROOT, source.directory).await?).await?);
         let is_matched = |parent: &FilePermissions| is_open(parent) || guards.iter().any(|it| is_as_strict(it, parent));
-        Ok(!source.parents().await?.iter().all(is_matched))
+        Ok(!closed_parents(&source.dfs, source.directory).await?.iter().all(is_matched))
     }
 }
 
 impl Site {
-    /// It can leave out those that are open to all.
-    async fn parents(&self) -> Result<Vec<FilePermissions>> {
-        protection::closed_parents(&self.dfs, self.directory).await
-    }
-
     async fn permissions(&self, directory: &Attr) -> Result<FilePermissions> {
         let acl = xattrs_where(&self.dfs, &ROOT, directory, |name| name.kind() == XattrKinds::ACCESS_ACL).await?;
         Ok(FilePermissions::new(directory, acl.into_values().next()))

@@ -10,12 +10,8 @@ use crate::diff::readable_xattrs;
 
 /// Returns whether the result is exact. The time of another user's directory does not count.
 /// `want` is an inode of `source`, and `current` one of `dfs`.
-pub async fn copy(source: &Dfs, dfs: &Dfs, caller: &Caller, want: &Attr, current: &Attr) -> Result<bool> {
-    copy_with(source, dfs, caller, (want, None), current).await
-}
-
-/// Like [`copy`]. A `model` takes the place of the permissions of `want`.
-pub async fn copy_with(
+/// A `model` takes the place of the permissions of `want`.
+pub async fn copy(
     source: &Dfs,
     dfs: &Dfs,
     caller: &Caller,

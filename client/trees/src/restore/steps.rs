@@ -184,7 +184,7 @@ impl<'a> Restorer<'a> {
         // The final mode can take away the write permission that an object's record needs.
         let carried = Box::pin(self.carrier.carry(want, current, false)).await;
         let is_carried = carried.tolerate(&[ErrorKind::AccessDenied])?.is_some();
-        let copied = attributes::copy_with(self.dfs, self.dfs, self.caller, (&want.attr, model), current);
+        let copied = attributes::copy(self.dfs, self.dfs, self.caller, (&want.attr, model), current);
         if !(Box::pin(copied).await? && is_carried) {
             self.result.lock().inexact.push(want.path.clone());
         }
