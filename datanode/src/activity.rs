@@ -3,24 +3,22 @@
 //! At most one report to a namenode is in flight, and a report never delays a heartbeat.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use dfs_proto::limits::NODE_NAME_MAX;
 use dfs_proto::msg::activity::{DatanodeReport, Load};
-use dfs_proto::msg::meta::{MetaReply, MetaRequest};
+use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::msg::node::NodeRequest;
 use dfs_proto::version;
-use dfs_rpc::{Connection, call};
+use dfs_rpc::Connection;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
-use tracing::debug;
 
+use crate::heartbeat::tell;
 use crate::node::Node;
 
 /// A report that has not changed is repeated after this many heartbeats, for a namenode that has restarted.
 const REPEAT_BEATS: u32 = 10;
-const CALL_DEADLINE: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 pub struct Meter(Mutex<Load>);
@@ -58,7 +56,7 @@ pub struct Reporter {
 impl Reporter {
     /// Called after each heartbeat, with its connection if it was answered. Never delays the next one.
     pub fn after_heartbeat(&mut self, node: &Arc<Node>, connection: Option<&Connection>) {
-        let Some(connection) = connection.cloned() else {
+        let Some(connection) = connection else {
             self.last = None;
             return;
         };
@@ -69,11 +67,7 @@ impl Reporter {
             return;
         }
         (self.last, self.skipped) = (Some(report.clone()), 0);
-        self.sending = Some(AbortOnDropHandle::new(tokio::spawn(async move {
-            let request = MetaRequest::Node(NodeRequest::Report(report));
-            if let Err(error) = call::<_, MetaReply>(&connection, &request, CALL_DEADLINE).await {
-                debug!(%error, "the activity report was not accepted");
-            }
-        })));
+        let request = MetaRequest::Node(NodeRequest::Report(report));
+        self.sending = Some(AbortOnDropHandle::new(tell(connection, request, "the activity report was not accepted")));
     }
 }

@@ -24,7 +24,7 @@ use tracing::{Instrument, Span, debug, info, warn};
 use crate::node::Node;
 use crate::pacing::Pacer;
 use crate::source::{self, SourceError};
-use crate::store::{Incoming, Reader, Store, StoreError};
+use crate::store::{Incoming, Purpose, Reader, Store, StoreError, Target};
 use framing::{Framer, Part};
 use runs::{Cut, Placed, Run, Runs, in_order};
 
@@ -86,7 +86,8 @@ async fn make(node: &Arc<Node>, order: CompactionOrder, pacer: &mut Pacer<'_>) -
         Ok(Some(hash)) => return Ok(hash),
         Err(error) => warn!(%epoch, %error, "the existing replica is unusable; compacting again"),
     }
-    let begin = node.store.blocking(move |store| store.begin_compaction(chunk, epoch, len)).await;
+    let begin =
+        node.store.blocking(move |store| store.begin(chunk, epoch, len, Purpose::Compaction, Target::ANY)).await;
     let incoming = begin.flatten().map_err(|error| error.to_string())?;
     let framer = Framer::new(chunk, order.pieces.len() as u32, len);
     let mut making = Making { incoming, framer, hasher: blake3::Hasher::new() };

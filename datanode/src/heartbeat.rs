@@ -20,7 +20,8 @@ use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::msg::node::{Heartbeat, HeartbeatReply, NodeReply, NodeRequest, Skew};
 use dfs_proto::{ErrorKind, Plane, Role};
 use dfs_rpc::memory::DeletionGuard;
-use dfs_rpc::{Connection, Outage, OutageReport, RpcError, Target, call, call_namenode, node_keys};
+use dfs_rpc::{Connection, Outage, OutageReport, RpcError, Target, call, node_keys};
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -206,20 +207,11 @@ impl Link {
         node.approvals.follow(self.group, self.target);
         self.classes.after_heartbeat(node, &connection, reply.term);
         for left in node.outcomes.of(self.group).take_records() {
-            let (leader, request) = (connection.clone(), MetaRequest::LeftRecords(left));
-            tokio::spawn(async move {
-                if let Err(error) = call_namenode(&leader, &request, CALL_DEADLINE).await {
-                    debug!(%error, "failed to send the records of a journal");
-                }
-            });
+            tell(&connection, MetaRequest::LeftRecords(left), "failed to send the records of a journal");
         }
         if self.obeyed.is_multiple_of(group::BEATS) {
-            let (leader, request) = (connection.clone(), MetaRequest::FileSystems(node.store.file_systems()));
-            tokio::spawn(async move {
-                if let Err(error) = call_namenode(&leader, &request, CALL_DEADLINE).await {
-                    debug!(%error, "failed to report the file systems of the volumes");
-                }
-            });
+            let request = MetaRequest::FileSystems(node.store.file_systems());
+            tell(&connection, request, "failed to report the file systems of the volumes");
             let (node, own, connection) = (node.clone(), self.group, connection.clone());
             tokio::spawn(async move {
                 group::ask(&node, &connection).await;
@@ -322,6 +314,16 @@ impl Link {
             other => Err(RpcError::Malformed(format!("unexpected reply to a heartbeat: {other:?}"))),
         }
     }
+}
+
+/// Sends a request whose reply nobody waits for, and logs `failure` if it fails.
+pub fn tell(namenode: &Connection, request: MetaRequest, failure: &'static str) -> JoinHandle<()> {
+    let namenode = namenode.clone();
+    tokio::spawn(async move {
+        if let Err(error) = call::<_, MetaReply>(&namenode, &request, CALL_DEADLINE).await {
+            debug!(%error, "{failure}");
+        }
+    })
 }
 
 /// Waits until the leader signals that it has orders. After an error this never returns, because an error says nothing

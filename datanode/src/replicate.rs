@@ -17,7 +17,7 @@ use crate::monitoring::events;
 use crate::node::Node;
 use crate::scrub::{self, Speed};
 use crate::source::{self, SourceError};
-use crate::store::{Incoming, StoreError, Verdict};
+use crate::store::{Incoming, Purpose, StoreError, Target, Verdict};
 
 /// The read rate for verifying an existing replica before it is reported as copied.
 const VERIFY_BYTES_PER_S: u64 = 256 << 20;
@@ -68,7 +68,9 @@ pub async fn already_here(node: &Arc<Node>, chunk: ChunkId, epoch: Epoch, len: u
 
 async fn fetch(node: &Arc<Node>, order: &CopyOrder, bad_sources: &mut Vec<NodeId>) -> Result<(), String> {
     let (&CopyOrder { chunk, epoch, len, .. }, class) = (order, order.class.clone());
-    let begin = node.store.blocking(move |store| store.begin_copy_to(class.as_ref(), chunk, epoch, len));
+    let begin = node.store.blocking(move |store| {
+        store.begin(chunk, epoch, len, Purpose::Data, Target { class: class.as_ref(), ..Target::ANY })
+    });
     let mut incoming = begin.await.flatten().map_err(|error| error.to_string())?;
     let mut reasons = Vec::new();
     // This datanode is a source too if every replica is damaged. The loop repeats as long as a round makes progress,

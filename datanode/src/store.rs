@@ -52,7 +52,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use anyhow::{Context, bail};
-use dfs_proto::msg::data::{ReplicaState, ReplicaStatus};
+use dfs_proto::msg::data::ReplicaStatus;
 use dfs_proto::msg::node::{ScrubStatus, SyncLatency, VolumeStatus};
 use dfs_proto::{ChunkId, ClusterId, Epoch};
 use dfs_rpc::encryption::Encryption;
@@ -75,10 +75,11 @@ use labels::Labels;
 use put_back::Rejected;
 use register::{Found, Known, Register};
 use sync_latency::SyncLatencyMeter;
-pub use volume::is_on_system_disk;
+pub use volume::{Purpose, is_on_system_disk};
 use volume::{Volume, sync_dir};
 
 pub use append::{OpenChunk, SyncPace};
+pub use choice::Target;
 pub use chunk_file::Batch;
 pub use chunks::Replica;
 pub use copy::Incoming;
@@ -250,11 +251,7 @@ impl Store {
             Some(ReplicaStatus {
                 chunk: *chunk,
                 epoch: replica.epoch,
-                state: match replica.state {
-                    State::Open => ReplicaState::Open,
-                    State::Sealed => ReplicaState::Sealed,
-                    State::Damaged => ReplicaState::Damaged,
-                },
+                state: replica.state,
                 len: replica.len,
                 whole: replica.whole,
                 verified_s: replica.verified_s,

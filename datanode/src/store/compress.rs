@@ -55,7 +55,7 @@ impl Store {
             return Ok(None);
         }
         // A full volume may have space only for the compressed size.
-        let mut incoming = self.begin_unreserved(&volume, chunk, old.epoch, old.len)?;
+        let mut incoming = self.begin_on(&volume, chunk, old.epoch, old.len, None)?;
         let write = |bytes: &[u8], offset: u64| {
             volume.take_space(bytes.len() as u64, Purpose::Compaction)?;
             self.write(&volume, || incoming.file.write_at(bytes, offset))

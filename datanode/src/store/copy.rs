@@ -9,7 +9,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use dfs_proto::class::Class;
 use dfs_proto::limits::CHUNK_FRAMES_MAX;
 use dfs_proto::{ChunkId, Epoch, FrameHeader};
 use parking_lot::Mutex;
@@ -58,23 +57,8 @@ impl Store {
         self.begin(chunk, epoch, len, Purpose::Data, Target::ANY)
     }
 
-    /// As `begin_copy`, on a volume of the class if there is one with space.
-    pub fn begin_copy_to(
-        &self,
-        class: Option<&Class>,
-        chunk: ChunkId,
-        epoch: Epoch,
-        len: u32,
-    ) -> Result<Incoming, StoreError> {
-        self.begin(chunk, epoch, len, Purpose::Data, Target { class, ..Target::ANY })
-    }
-
-    /// As `begin_copy`, for the result of a compaction.
-    pub fn begin_compaction(&self, chunk: ChunkId, epoch: Epoch, len: u32) -> Result<Incoming, StoreError> {
-        self.begin(chunk, epoch, len, Purpose::Compaction, Target::ANY)
-    }
-
-    pub(super) fn begin(
+    /// As `begin_copy`, for any purpose and on a volume that `target` allows.
+    pub fn begin(
         &self,
         chunk: ChunkId,
         epoch: Epoch,
@@ -82,32 +66,23 @@ impl Store {
         purpose: Purpose,
         target: Target<'_>,
     ) -> Result<Incoming, StoreError> {
-        let volume = &self.choose_volume(u64::from(len), target)?;
-        let claim = self.copying.claim(chunk)?;
-        volume.take_space(u64::from(len), purpose)?;
-        self.create_incoming(volume, claim, epoch, len)
+        self.begin_on(&self.choose_volume(u64::from(len), target)?, chunk, epoch, len, Some(purpose))
     }
 
-    /// As `begin`, on this volume, for a file whose size is not known yet. The caller takes the space for each
-    /// write.
-    pub(super) fn begin_unreserved(
+    /// Reserves the copy's space for `purpose`. Without one, the file's size is not known yet, and the caller takes the
+    /// space for each write.
+    pub(super) fn begin_on(
         &self,
         volume: &Arc<Volume>,
         chunk: ChunkId,
         epoch: Epoch,
         len: u32,
+        purpose: Option<Purpose>,
     ) -> Result<Incoming, StoreError> {
-        self.create_incoming(volume, self.copying.claim(chunk)?, epoch, len)
-    }
-
-    fn create_incoming(
-        &self,
-        volume: &Arc<Volume>,
-        claim: Claim,
-        epoch: Epoch,
-        len: u32,
-    ) -> Result<Incoming, StoreError> {
-        let chunk = claim.chunk;
+        let claim = self.copying.claim(chunk)?;
+        if let Some(purpose) = purpose {
+            volume.take_space(u64::from(len), purpose)?;
+        }
         let path = volume.incoming_path(chunk);
         let file = self.write(volume, || {
             // An earlier attempt may have failed to remove its file.

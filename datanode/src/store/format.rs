@@ -1,6 +1,7 @@
 //! Encodes and decodes the parts of a chunk file, which `FORMAT.md` specifies. It does no I/O.
 
 use dfs_proto::limits::{CHUNK_FRAMES_MAX, CHUNK_MAX, FRAME_MAX};
+pub use dfs_proto::msg::data::ReplicaState as State;
 use dfs_proto::version::CHUNK_FILE_VERSION;
 use dfs_proto::{ChunkId, ClusterId, Epoch, FrameHeader};
 
@@ -22,17 +23,6 @@ const MAGIC: &[u8; 8] = b"dfschunk";
 const HEADER_KEY: &[u8; 32] = b"dfs chunk file header v1........";
 const CHECKED_LEN: usize = SLOT_LEN - 32;
 const ENTRY_CHECKED_LEN: usize = 48;
-
-/// The state of a replica.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum State {
-    /// More frames may be appended.
-    Open,
-    /// Ends at its committed length and never changes again.
-    Sealed,
-    /// A frame fails its digest, or bytes are missing. The replica waits for its delete order.
-    Damaged,
-}
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Header {

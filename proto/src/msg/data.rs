@@ -194,8 +194,11 @@ pub struct ReplicaStatus {
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub enum ReplicaState {
+    /// More frames may be appended.
     Open,
+    /// Ends at its committed length and never changes again.
     Sealed,
+    /// A frame fails its digest, or bytes are missing. The replica waits for its delete order.
     Damaged,
 }
 

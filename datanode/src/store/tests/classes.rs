@@ -19,7 +19,8 @@ fn labelled() -> (Rig, Store) {
 }
 
 fn copy_to(store: &Store, name: &str, chunk: ChunkId) -> usize {
-    let mut incoming = store.begin_copy_to(Some(&class(name)), chunk, SECOND, 100).unwrap();
+    let mut incoming =
+        store.begin(chunk, SECOND, 100, Purpose::Data, Target { class: Some(&class(name)), ..Target::ANY }).unwrap();
     store.copy_frames(&mut incoming, &frames(chunk, &[100])).unwrap();
     store.publish(incoming).unwrap();
     store.get(chunk).unwrap().volume
