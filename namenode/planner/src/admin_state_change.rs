@@ -122,7 +122,7 @@ fn weigh(
     let (admin_states, pins) = (rows::admin_states(view)?, Pins::read(view)?);
     let stays = |other: NodeId| other != node && !admin_states.get(&other).is_some_and(leaves);
     let live: BTreeSet<NodeId> =
-        nodes.iter().filter(|view| view.liveness == Liveness::Live && stays(view.node)).map(|view| view.node).collect();
+        nodes.iter().filter(|view| view.is_live() && stays(view.node)).map(|view| view.node).collect();
     let receivers: BTreeSet<NodeId> = receivers(node, nodes).map(|view| view.node).collect();
     let mut weighed = Weighed::default();
     let mut lost = Vec::new();
@@ -188,7 +188,7 @@ fn weigh(
 
 /// The other nodes that take copies.
 fn receivers(node: NodeId, nodes: &[NodeView]) -> impl Iterator<Item = &NodeView> {
-    nodes.iter().filter(move |view| view.node != node && view.liveness == Liveness::Live && view.writable)
+    nodes.iter().filter(move |view| view.node != node && view.takes_copies())
 }
 
 /// Visits the chunks of a node, one at a time.

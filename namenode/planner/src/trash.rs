@@ -1,7 +1,5 @@
 //! When the trash must give way to new data.
 
-use dfs_proto::msg::admin::Liveness;
-
 use crate::repair::NodeView;
 
 /// A datanode is short of space if it has less than a tenth free, and also less than this many bytes.
@@ -10,7 +8,7 @@ const LITTLE_BYTES: u64 = 64 << 30;
 /// Whether the trash should be purged early, because too few datanodes have ample space for all replicas of a new
 /// chunk.
 pub fn is_space_scarce(nodes: &[NodeView], copies: u8) -> bool {
-    let serving = || nodes.iter().filter(|node| node.writable && node.liveness == Liveness::Live);
+    let serving = || nodes.iter().filter(|node| node.takes_copies());
     let roomy = serving().filter(|node| node.free_bytes >= (node.total_bytes / 10).min(LITTLE_BYTES)).count();
     roomy < serving().count().min(copies.into())
 }
@@ -19,6 +17,7 @@ pub fn is_space_scarce(nodes: &[NodeView], copies: u8) -> bool {
 mod tests {
     use dfs_meta::state::spread::Place;
     use dfs_proto::NodeId;
+    use dfs_proto::msg::admin::Liveness;
 
     use super::*;
 

@@ -7,7 +7,6 @@ use dfs_meta::machine::stripes;
 use dfs_meta::state::rows::{self, StripeMember, StripeRow};
 use dfs_meta::state::spread::Place;
 use dfs_meta::state::view::{Fault, View};
-use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::msg::stripes::{MemberAt, Share, StripeLayout, StripeState};
 use dfs_proto::{ChunkId, Extent, NodeId};
@@ -69,8 +68,7 @@ impl Siblings {
         let place = |node: NodeId| holders.iter().copied().find(|view| view.node == node).map(|view| &view.place);
         let neighbours = Neighbours::of(&self.members, self.own, &place);
         let is_free = |view: &NodeView| view.node != from && !neighbours.bars((view.node, &view.place));
-        neighbours.is_apart
-            || nodes.iter().any(|view| view.liveness == Liveness::Live && view.writable && is_free(view))
+        neighbours.is_apart || nodes.iter().any(|view| view.takes_copies() && is_free(view))
     }
 
     /// A datanode for each member, if all are readable but some must share a machine whichever replicas they keep.

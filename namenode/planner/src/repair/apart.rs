@@ -7,7 +7,6 @@
 use std::collections::BTreeSet;
 
 use dfs_proto::NodeId;
-use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::stripes::StripeState;
 
 use super::plan::Planner;
@@ -26,7 +25,7 @@ impl<'a> Planner<'a> {
             return Neighbours::default();
         };
         let view = |node: NodeId| self.nodes.get(&node).copied();
-        let stays = |node: &NodeView| node.liveness == Liveness::Live && (node.writable || node.excused);
+        let stays = |node: &NodeView| node.is_live() && (node.writable || node.excused);
         let mut members = siblings.members.clone();
         members[siblings.own].good = own.iter().copied().filter(|node| !chunk.leaving.contains(node)).collect();
         members[siblings.own].good.sort_unstable();
@@ -70,7 +69,7 @@ impl<'a> Planner<'a> {
 
     /// Why no datanode can take a copy that has to `avoid` these members. The `taken` datanodes have or get a replica.
     pub(super) fn lack_of_target(&self, chunk: &ChunkView, avoid: &Neighbours<'_>, taken: &BTreeSet<NodeId>) -> Reason {
-        let is_outside = |node: &NodeView| node.liveness == Liveness::Live && accepts(node, avoid);
+        let is_outside = |node: &NodeView| node.is_live() && accepts(node, avoid);
         if avoid.is_empty() {
             let has_candidate = self.nodes.values().any(|view| is_outside(view) && !taken.contains(&view.node));
             return if has_candidate { Reason::NoSpace } else { Reason::NoNodeWithoutReplica };

@@ -11,7 +11,6 @@ use dfs_meta::state::rows;
 use dfs_meta::state::spread::Crowd;
 use dfs_meta::state::view::{Fault, View};
 use dfs_proto::limits::DIGEST_SHARDS;
-use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::stripes::StripeState;
 use dfs_proto::{ChunkId, NodeId};
 
@@ -133,7 +132,7 @@ pub fn bytes_to_move(nodes: &[NodeView], above: Share) -> u64 {
 }
 
 fn takes_part(node: &NodeView) -> bool {
-    node.liveness == Liveness::Live && node.writable && node.scanned && node.total_bytes > 0
+    node.takes_copies() && node.scanned && node.total_bytes > 0
 }
 
 /// The usage of each datanode after all copies in flight and planned are done, and the datanodes in that order,

@@ -3,7 +3,6 @@
 use std::cmp::Reverse;
 
 use dfs_proto::NodeId;
-use dfs_proto::msg::admin::Liveness;
 use dfs_proto::placement::Rule;
 
 use super::plan::{Planner, used};
@@ -42,7 +41,7 @@ impl Planner<'_> {
         // A class may have few datanodes, and must not delay a repair.
         let may_wait = rule == Rule::Rendezvous && !urgent && !matches!(chunk.placing, Placing::Class { .. });
         let mut best = (Reverse(0), by_space);
-        for node in self.nodes.values().filter(|node| node.liveness == Liveness::Live) {
+        for node in self.nodes.values().filter(|node| node.is_live()) {
             let rank = self.rank_by_rule(chunk, node);
             if rank < best.0 && (may_wait || is_idle(node.node)) && suitable(node.node) {
                 best = (rank, node.node);
@@ -57,6 +56,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     use dfs_meta::state::rows::{ChunkRow, ChunkState};
+    use dfs_proto::msg::admin::Liveness;
     use dfs_proto::{ChunkId, Epoch};
 
     use super::*;

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use dfs_meta::state::rows::{ChunkRow, ChunkState};
 use dfs_proto::chunk::digest_shard;
 use dfs_proto::limits::DIGEST_SHARDS;
-use dfs_proto::msg::admin::{ChunkHealth, Drain, Liveness};
+use dfs_proto::msg::admin::{ChunkHealth, Drain};
 use dfs_proto::{ChunkId, NodeId};
 use smallvec::SmallVec;
 
@@ -143,7 +143,7 @@ impl Census {
         }
         let place = &node.place;
         Site {
-            live: node.liveness == Liveness::Live,
+            live: node.is_live(),
             rack: if place.rack.is_empty() { 0 } else { number(&mut self.racks, place.rack.clone()) },
             machine: place.machine.map_or(0, |machine| number(&mut self.machines, machine)),
         }
@@ -283,7 +283,7 @@ impl Census {
 
     /// The spread of the datanodes that accept copies.
     pub fn possible_spread(&mut self, nodes: &[NodeView]) -> Spread {
-        let targets = nodes.iter().filter(|node| node.liveness == Liveness::Live && node.writable);
+        let targets = nodes.iter().filter(|node| node.takes_copies());
         Spread::of(&targets.map(|node| self.site(node)).collect::<Vec<_>>())
     }
 
@@ -299,7 +299,7 @@ impl Census {
     /// The counts, without `lost_ends` and `down`.
     pub fn summary(&mut self, nodes: &[NodeView]) -> Summary {
         let possible = self.possible_spread(nodes);
-        let live = nodes.iter().filter(|node| node.liveness == Liveness::Live).count();
+        let live = nodes.iter().filter(|node| node.is_live()).count();
         let lacking_nodes = self.short.iter().filter(|(target, _)| usize::from(**target) > live);
         let lacking_nodes = lacking_nodes.map(|(_, chunks)| chunks).sum();
         let holders = || self.holders.iter().filter(|(_, holder)| holder.held.chunks > 0);

@@ -6,7 +6,6 @@ use dfs_meta::inspect::health::Known;
 use dfs_meta::state::rows::{self, ChunkRow, ChunkState};
 use dfs_meta::state::view::{Fault, View};
 use dfs_proto::limits::DIGEST_SHARDS;
-use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::diagnose::Forecast;
 use dfs_proto::{ChunkId, NodeId};
 
@@ -29,9 +28,8 @@ pub fn forecast(
     annotate: &dyn Fn(&mut ChunkView),
 ) -> Result<(Forecast, u64), Fault> {
     let policy = Policy { uneven_above: None, ..*policy };
-    let live: BTreeSet<NodeId> =
-        nodes.iter().filter(|node| node.liveness == Liveness::Live).map(|node| node.node).collect();
-    let unwell = nodes.iter().filter(|node| node.liveness != Liveness::Live || !node.writable);
+    let live: BTreeSet<NodeId> = nodes.iter().filter(|node| node.is_live()).map(|node| node.node).collect();
+    let unwell = nodes.iter().filter(|node| !node.takes_copies());
     let unwell: BTreeSet<NodeId> = unwell.map(|node| node.node).collect();
     let window_len = WINDOW_PER_NODE * nodes.len().max(1);
     let mut run =
@@ -172,6 +170,7 @@ impl Run {
 mod tests {
     use dfs_meta::state::spread::Place;
     use dfs_proto::InodeId;
+    use dfs_proto::msg::admin::Liveness;
     use dfs_proto::msg::diagnose::Amount;
     use dfs_proto::placement::Rule;
 

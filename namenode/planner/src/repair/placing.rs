@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use dfs_proto::NodeId;
 use dfs_proto::class::Class;
-use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::placement::ClassState;
 
 use super::apart::accepts;
@@ -96,9 +95,7 @@ impl<'a> ClassJudge<'a> {
     pub fn state(&self, chunk: &ChunkView) -> ClassState {
         let (planner, placing) = (&self.0, &chunk.placing);
         let Placing::Class { space, .. } = placing else { return ClassState::Placed };
-        let serves = |node: &NodeId| {
-            planner.nodes.get(node).is_some_and(|view| view.liveness == Liveness::Live && view.writable)
-        };
+        let serves = |node: &NodeId| planner.nodes.get(node).is_some_and(|view| view.takes_copies());
         let used = |node: NodeId| planner.nodes.get(&node).map(|view| Share::used(view));
         // A move ends with the deletion of the old replica.
         let is_in_transit = !chunk.in_flight.is_empty() || !chunk.busy.is_empty();
@@ -123,6 +120,7 @@ impl<'a> ClassJudge<'a> {
 #[cfg(test)]
 mod tests {
     use dfs_meta::state::rows::{ChunkRow, ChunkState};
+    use dfs_proto::msg::admin::Liveness;
     use dfs_proto::{ChunkId, Epoch};
 
     use super::*;

@@ -88,8 +88,7 @@ pub(super) struct Triage<'a> {
 
 impl<'a> Triage<'a> {
     pub(super) fn new(nodes: &'a [NodeView], policy: &'a Policy) -> Triage<'a> {
-        let mut targets: Vec<_> =
-            nodes.iter().filter(|node| node.liveness == Liveness::Live && node.writable).collect();
+        let mut targets: Vec<_> = nodes.iter().filter(|node| node.takes_copies()).collect();
         targets.sort_by_key(|node| Reverse(node.free_bytes.min(node.most_free_bytes)));
         Triage { planner: Planner::new(&[], nodes, policy), targets }
     }
@@ -164,7 +163,7 @@ impl<'a> Planner<'a> {
             reserved_bytes: BTreeMap::new(),
             promised: BTreeMap::new(),
             dropped: BTreeSet::new(),
-            live_nodes: nodes.iter().filter(|node| node.liveness == Liveness::Live).count(),
+            live_nodes: nodes.iter().filter(|node| node.is_live()).count(),
             writable: Targets::default(),
             idle: Default::default(),
             waiting: BTreeSet::new(),
@@ -181,7 +180,7 @@ impl<'a> Planner<'a> {
     }
 
     fn list_as_target(&mut self, node: &'a NodeView) {
-        if node.liveness != Liveness::Live || !node.writable {
+        if !node.takes_copies() {
             return;
         }
         let (rack, space) = (&*node.place.rack, self.space(node));
@@ -203,7 +202,7 @@ impl<'a> Planner<'a> {
             return risk.into_iter().map(|(risk, have)| Job { chunk, risk, have }).collect();
         }
         let target = usize::from(chunk.target);
-        let live = self.with(chunk, |node| node.liveness == Liveness::Live);
+        let live = self.with(chunk, NodeView::is_live);
         if live.is_empty() {
             // No copy can restore an end that no replica has.
             let damaged = self.damaged(chunk);
@@ -258,7 +257,7 @@ impl<'a> Planner<'a> {
         let mut len = None;
         for node in &chunk.replicas {
             let view = self.nodes.get(node);
-            let live = view.is_some_and(|view| view.liveness == Liveness::Live);
+            let live = view.is_some_and(|view| view.is_live());
             // An administrator has given up this datanode. Any other absent one may return with the end.
             if !live && chunk.gone.contains(node) {
                 continue;
@@ -338,7 +337,7 @@ impl<'a> Planner<'a> {
     fn target_avoiding(&self, chunk: &ChunkView, urgent: bool, avoid: &Neighbours<'_>) -> Result<NodeId, Reason> {
         let arriving = chunk.in_flight.iter().map(|flight| &flight.target).chain(self.promised(chunk.chunk));
         let mut taken: BTreeSet<NodeId> = chunk.replicas.iter().chain(&chunk.busy).chain(arriving).copied().collect();
-        taken.retain(|node| self.nodes.get(node).is_some_and(|view| view.liveness == Liveness::Live));
+        taken.retain(|node| self.nodes.get(node).is_some_and(|view| view.is_live()));
         if taken.len() == self.live_nodes {
             return Err(Reason::NoNodeWithoutReplica);
         }
@@ -400,7 +399,7 @@ impl<'a> Planner<'a> {
 
     /// The live holders of damaged replicas, by id.
     pub(super) fn damaged(&self, chunk: &ChunkView) -> Vec<NodeId> {
-        let live = |node: &NodeId| self.nodes.get(node).is_some_and(|view| view.liveness == Liveness::Live);
+        let live = |node: &NodeId| self.nodes.get(node).is_some_and(|view| view.is_live());
         let mut found: Vec<NodeId> =
             chunk.bad.iter().copied().filter(|n| chunk.replicas.contains(n) && live(n)).collect();
         found.sort();
@@ -411,7 +410,7 @@ impl<'a> Planner<'a> {
     fn sources(&self, chunk: &ChunkView, urgent: bool) -> Result<Vec<NodeId>, Reason> {
         let mut sources = match chunk.to_rebuild() {
             Some((siblings, _)) => siblings.sources.clone(),
-            None => self.with(chunk, |node| node.liveness == Liveness::Live),
+            None => self.with(chunk, NodeView::is_live),
         };
         if sources.is_empty() {
             sources = self.damaged(chunk);
@@ -447,7 +446,7 @@ impl<'a> Planner<'a> {
         }
         let mut confirmed = self.confirmed(chunk);
         if confirmed.len() < target {
-            if let Some(node) = self.with(chunk, |node| node.liveness == Liveness::Live && !node.scanned).first() {
+            if let Some(node) = self.with(chunk, |node| node.is_live() && !node.scanned).first() {
                 self.wait(chunk, Reason::Unconfirmed(*node));
             } else if let Some(node) = chunk.unproven.first() {
                 self.wait(chunk, Reason::Unproven(*node));
@@ -494,7 +493,7 @@ impl<'a> Planner<'a> {
     /// The good replicas that stay, are on live datanodes that have finished their scan, and were verified since any
     /// other was found damaged.
     fn confirmed(&self, chunk: &ChunkView) -> Vec<NodeId> {
-        let mut confirmed = self.with(chunk, |node| node.liveness == Liveness::Live && node.scanned);
+        let mut confirmed = self.with(chunk, |node| node.is_live() && node.scanned);
         confirmed.retain(|node| !chunk.leaving.contains(node) && !chunk.unproven.contains(node));
         confirmed
     }
@@ -514,9 +513,7 @@ impl<'a> Planner<'a> {
     /// Whether a datanode counts as dead. That includes one that this leader has never heard of, and one that was shut
     /// down and has stayed away.
     fn is_given_up(&self, node: NodeId) -> bool {
-        self.nodes
-            .get(&node)
-            .is_none_or(|view| view.liveness != Liveness::Live && self.reason_to_wait_for(view).is_none())
+        self.nodes.get(&node).is_none_or(|view| !view.is_live() && self.reason_to_wait_for(view).is_none())
     }
 
     pub(super) fn has_space(&self, node: &NodeView, len: u32) -> bool {

@@ -4,7 +4,6 @@
 //! ranks it among the replicated chunks: none is as urgent as one copy left. `apart` says where it may go.
 
 use dfs_proto::NodeId;
-use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::stripes::StripeState;
 
 use super::plan::Planner;
@@ -69,14 +68,12 @@ impl Planner<'_> {
     /// The datanode whose damaged replica a rebuilt or assembled one can replace. A stripe or a chunk may span every
     /// machine, so there need not be another.
     pub(super) fn in_place(&self, chunk: &ChunkView) -> Option<NodeId> {
-        let is_assembled =
-            || self.damaged(chunk).len() > 1 && self.with(chunk, |node| node.liveness == Liveness::Live).is_empty();
+        let is_assembled = || self.damaged(chunk).len() > 1 && self.with(chunk, NodeView::is_live).is_empty();
         if chunk.to_rebuild().is_none() && !is_assembled() {
             return None;
         }
         let holders = chunk.bad.iter().filter(|node| !chunk.busy.contains(node));
-        let fits =
-            |node: &&NodeView| node.liveness == Liveness::Live && node.writable && self.has_space(node, chunk.len);
+        let fits = |node: &&NodeView| node.takes_copies() && self.has_space(node, chunk.len);
         // If the spare replica is damaged too, the main one comes first.
         let closeness = |node: &NodeView| self.neighbours(chunk, &[]).closeness((node.node, &node.place));
         let holders = holders.filter_map(|node| self.nodes.get(node).copied()).filter(fits);
@@ -87,6 +84,7 @@ impl Planner<'_> {
 #[cfg(test)]
 pub(super) mod tests {
     use dfs_meta::state::rows::{ChunkRow, ChunkState};
+    use dfs_proto::msg::admin::Liveness;
     use dfs_proto::{ChunkId, Epoch};
 
     use super::*;

@@ -13,7 +13,7 @@ use dfs_meta::machine::backup::retention;
 use dfs_meta::state::rows::{self, ChunkRow};
 use dfs_meta::state::view::{Fault, Table, View};
 use dfs_proto::limits::DIGEST_SHARDS;
-use dfs_proto::msg::admin::{AdminState, Liveness};
+use dfs_proto::msg::admin::AdminState;
 use dfs_proto::{ChunkId, NodeId};
 
 use super::backlog::{Backlog, Queue};
@@ -241,7 +241,7 @@ impl Survey {
         for view in at.nodes {
             let (site, admin_state) = (self.census.site(view), admin_states.get(&view.node));
             let condition = Condition {
-                down: view.liveness != Liveness::Live,
+                down: !view.is_live(),
                 awaited: reason_to_wait_for(view, at.policy),
                 leaves: admin_state.is_some_and(admin_state::leaves),
                 removing: matches!(admin_state, Some(AdminState::Removing { .. })),

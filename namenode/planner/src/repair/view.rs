@@ -74,6 +74,16 @@ pub struct NodeView {
     pub place: Place,
 }
 
+impl NodeView {
+    pub fn is_live(&self) -> bool {
+        self.liveness == Liveness::Live
+    }
+
+    pub fn takes_copies(&self) -> bool {
+        self.is_live() && self.writable
+    }
+}
+
 impl ChunkView {
     /// One sealed chunk, or `None` if it is open, gone or written off.
     pub fn load(view: &dyn View, chunk: ChunkId) -> Result<Option<ChunkView>, Fault> {

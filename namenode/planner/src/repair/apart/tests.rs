@@ -2,6 +2,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use dfs_meta::state::rows::{ChunkRow, ChunkState};
+use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::placement::ClassState;
 use dfs_proto::placement::Rule;
 use dfs_proto::{ChunkId, Epoch};

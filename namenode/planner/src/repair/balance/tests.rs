@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use dfs_meta::machine::command::Command;
 use dfs_meta::state::spread::Place;
 use dfs_proto::msg::admin::Balance;
+use dfs_proto::msg::admin::Liveness;
 use dfs_proto::{ChunkId, Epoch};
 use proptest::prelude::*;
 

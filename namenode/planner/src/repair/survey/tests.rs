@@ -7,6 +7,7 @@ use dfs_meta::state::rows::{AttentionRow, ChunkState, Key, NodeChunkRow, Row};
 use dfs_meta::state::view::{Change, MemoryView};
 use dfs_proto::Epoch;
 use dfs_proto::msg::admin::ChunkHealth;
+use dfs_proto::msg::admin::Liveness;
 use proptest::prelude::*;
 
 use super::*;
