@@ -58,8 +58,11 @@ fn changed() -> Error {
     Error::new(ErrorKind::WouldBlock, "another client has changed the source")
 }
 
-fn interrupted() -> Error {
-    Error::new(ErrorKind::WouldBlock, "interrupted")
+async fn unless_stopped<T>(stop: impl Future<Output = ()>, work: impl Future<Output = Result<T>>) -> Result<T> {
+    tokio::select! {
+        () = stop => Err(Error::new(ErrorKind::WouldBlock, "interrupted")),
+        done = work => done,
+    }
 }
 
 /// Every change but that of the access time alters one of these.
@@ -74,19 +77,13 @@ impl Move<'_> {
     /// Those of [`Dfs::rename`], `CrossQuota` if the copy would lack something, and `WouldBlock` if the source changes.
     pub async fn run(&self, stop: impl Future<Output = ()>) -> Result<()> {
         let (Move { dfs, caller, to, .. }, mut stop) = (*self, pin!(stop));
-        let (source, (lock, temporary)) = tokio::select! {
-            () = &mut stop => return Err(interrupted()),
-            ready = Box::pin(async { Result::Ok((self.check().await?, lock_destination(dfs, to.0, to.1).await?)) }) => ready?,
-        };
+        let ready = Box::pin(async { Result::Ok((self.check().await?, lock_destination(dfs, to.0, to.1).await?)) });
+        let (source, (lock, temporary)) = unless_stopped(&mut stop, ready).await?;
         let copy = async {
             remove_temporary(dfs, caller, to.0, &temporary).await?;
             let options = MakeOptions { exclusive: true, ..MakeOptions::default() };
             let stage = dfs.make(caller, to.0, &temporary, NewNode::Directory, 0o700, options).await?.attr.inode;
-            let mut copied = tokio::select! {
-                () = &mut stop => Err(interrupted()),
-                copied = Box::pin(self.copy(&source, stage)) => copied,
-            }
-            .map_err(|error| {
+            let mut copied = unless_stopped(&mut stop, Box::pin(self.copy(&source, stage))).await.map_err(|error| {
                 if error.kind == ErrorKind::CrossQuota { error } else { error.context("nothing was moved") }
             });
             if copied.is_ok() {
@@ -96,10 +93,7 @@ impl Move<'_> {
             copied.and(dfs.remove_tree_with(caller, to.0, &temporary, options).await)
         };
         lock.run(Box::pin(copy)).await?;
-        let removed = tokio::select! {
-            () = stop => Err(interrupted()),
-            removed = Box::pin(self.remove(&source)) => removed,
-        };
+        let removed = unless_stopped(stop, Box::pin(self.remove(&source))).await;
         removed.map_err(|error| error.context("the copy is complete, but a part of the source remains"))
     }
 
