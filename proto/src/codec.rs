@@ -57,23 +57,42 @@ const SCRATCH_MAX: usize = 16 << 10;
 /// Decodes a control message or a row: at most `limits::CONTROL_FRAME_MAX` bytes.
 #[inline(never)]
 pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    decode_limited::<T, CONTROL_FRAME_MAX>(bytes)
+    decode_limited::<T, CONTROL_FRAME_MAX>(bytes, 0)
+}
+
+/// Encodes a struct whose last `added` fields are `Option`s that were added after its release. `None` is one zero byte, so
+/// dropping up to `added` final zeros gives the released bytes while all of those fields are `None`.
+pub fn encode_extended<T: Serialize>(value: &T, added: usize) -> Result<Vec<u8>, CodecError> {
+    let mut bytes = encode(value)?;
+    for _ in 0..added {
+        bytes.pop_if(|last| *last == 0);
+    }
+    Ok(bytes)
+}
+
+/// Decodes the result of [`encode_extended`], also from a release in which fewer fields had been added.
+pub fn decode_extended<T: DeserializeOwned>(bytes: &[u8], added: usize) -> Result<T, CodecError> {
+    match added {
+        0 => decode(bytes),
+        _ => decode_limited::<T, CONTROL_FRAME_MAX>(&[bytes, &vec![0; added]].concat(), added),
+    }
 }
 
 /// Decodes a Raft message or log entry: at most `limits::RAFT_FRAME_MAX` bytes.
 #[inline(never)]
 pub fn decode_large<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
-    decode_limited::<T, RAFT_FRAME_MAX>(bytes)
+    decode_limited::<T, RAFT_FRAME_MAX>(bytes, 0)
 }
 
-fn decode_limited<T: DeserializeOwned, const LIMIT: usize>(bytes: &[u8]) -> Result<T, CodecError> {
+/// The last `padding` bytes may be left over.
+fn decode_limited<T: DeserializeOwned, const LIMIT: usize>(bytes: &[u8], padding: usize) -> Result<T, CodecError> {
     if bytes.len() > LIMIT {
         return Err(CodecError::TooLong { found: bytes.len(), limit: LIMIT });
     }
     let (value, used) =
         bincode::serde::decode_from_slice(bytes, config::<LIMIT>()).map_err(|e| CodecError::Decode(e.to_string()))?;
-    if used != bytes.len() {
-        return Err(CodecError::Trailing(bytes.len() - used));
+    if used + padding < bytes.len() {
+        return Err(CodecError::Trailing(bytes.len() - padding - used));
     }
     Ok(value)
 }
@@ -99,6 +118,22 @@ mod tests {
     fn what_could_not_be_decoded_is_not_encoded() {
         assert!(encode(&vec![0u8; RAFT_FRAME_MAX - 8]).is_ok());
         assert!(matches!(encode(&vec![0u8; RAFT_FRAME_MAX - 7]), Err(CodecError::TooLong { .. })));
+    }
+
+    #[test]
+    fn added_fields_change_no_byte_until_they_are_set() {
+        type Twice = (u16, Option<u16>, Option<u16>);
+        let values = [None, Some(0), Some(1), Some(0x100)];
+        for (old, first, second) in [0, 0x100].into_iter().flat_map(|old| {
+            values.into_iter().flat_map(move |first| values.into_iter().map(move |second| (old, first, second)))
+        }) {
+            let bytes = encode_extended::<Twice>(&(old, first, second), 2).unwrap();
+            assert_eq!(decode_extended::<Twice>(&bytes, 2).unwrap(), (old, first, second));
+            assert_eq!(bytes == encode_extended(&(old, first), 1).unwrap(), second.is_none());
+            assert_eq!(bytes == encode(&old).unwrap(), first.is_none() && second.is_none());
+            // An earlier release must not read a value without a field that is set.
+            assert_eq!(decode_extended::<(u16, Option<u16>)>(&bytes, 1).is_ok(), second.is_none());
+        }
     }
 
     #[test]

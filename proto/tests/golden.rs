@@ -54,7 +54,7 @@ fn messages_keep_their_bytes() {
     add!(data::ReplicaState, data::LocalUse);
     add!(data::ReadReply, data::SameHostAccess, data::LocalHello, data::LocalOpen, data::LocalChunk);
     add!(Result<meta::MetaReply, WireError>, ErrorKind, FileKind, SetTime, XattrMode, Access, SocketAddr);
-    golden.value("Attr", attr());
+    golden.value("Attr", attr(), 0);
     golden.check(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/messages.txt"));
 }
 

@@ -21,7 +21,7 @@ fn file(name: &str) -> PathBuf {
 #[test]
 fn commands_keep_their_bytes() {
     let mut golden = Golden::default();
-    golden.gated::<StampedCommand>().value("Batch", Batch::new(&[vec![1, 2, 3], vec![4]]));
+    golden.gated::<StampedCommand>().value("Batch", Batch::new(&[vec![1, 2, 3], vec![4]]), 0);
     golden.check(&file("commands.txt"));
 }
 

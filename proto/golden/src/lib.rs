@@ -36,12 +36,14 @@ pub struct Golden {
 }
 
 /// Returns the bytes of a sample with the variants on a path, and the enums in it.
-type Sampler = fn(&str) -> Result<(Vec<u8>, Vec<Choice>)>;
+type Sampler = fn(&str, usize) -> Result<(Vec<u8>, Vec<Choice>)>;
 
 struct Type {
     id: TypeId,
-    decode: fn(&[u8]) -> Result<Decoded>,
+    decode: fn(&[u8], usize) -> Result<Decoded>,
     sample: Sampler,
+    /// The number of added fields, for [`codec::encode_extended`].
+    added: usize,
     /// The encoding of a value that the test has given, in place of samples.
     given: Option<Vec<u8>>,
     /// Whether the previous release receives values of this type, if they pass the upgrade gate.
@@ -57,26 +59,35 @@ struct Decoded {
 impl Golden {
     /// Adds a type that passes through the upgrade gate, [`new_variant`], before the previous release can receive it.
     pub fn gated<T: Serialize + DeserializeOwned + 'static>(&mut self) -> &mut Golden {
-        self.add::<T>(short_name::<T>(), None, true)
+        self.add::<T>(short_name::<T>(), 0, None, true)
     }
 
-    /// Adds a type that the upgrade gate does not see, such as a row.
+    /// Adds a type that the upgrade gate does not see.
     pub fn ungated<T: Serialize + DeserializeOwned + 'static>(&mut self) -> &mut Golden {
-        self.add::<T>(short_name::<T>(), None, false)
+        self.extended::<T>(0)
     }
 
-    /// Adds one given value, for a type whose encoding shows no field names.
-    pub fn value<T: Serialize + DeserializeOwned + 'static>(&mut self, name: &'static str, value: T) -> &mut Golden {
-        self.add::<T>(name, Some(codec::encode(&value).expect("the value can be encoded")), false)
+    /// Adds a row whose last `added` fields are later additions.
+    pub fn extended<T: Serialize + DeserializeOwned + 'static>(&mut self, added: usize) -> &mut Golden {
+        self.add::<T>(short_name::<T>(), added, None, false)
     }
 
-    fn add<T>(&mut self, name: &'static str, given: Option<Vec<u8>>, is_gated: bool) -> &mut Golden
+    /// Adds one given value, for a type whose encoding shows no field names. Its `added` fields must be `None`.
+    pub fn value<T>(&mut self, name: &'static str, value: T, added: usize) -> &mut Golden
+    where
+        T: Serialize + DeserializeOwned + 'static,
+    {
+        let bytes = codec::encode_extended(&value, added).expect("the value can be encoded");
+        self.add::<T>(name, added, Some(bytes), false)
+    }
+
+    fn add<T>(&mut self, name: &'static str, added: usize, given: Option<Vec<u8>>, is_gated: bool) -> &mut Golden
     where
         T: Serialize + DeserializeOwned + 'static,
     {
         let id = TypeId::of::<T>();
         let earlier =
-            self.types.insert(name, Type { id, decode: decode::<T>, sample: sample_of::<T>, given, is_gated });
+            self.types.insert(name, Type { id, decode: decode::<T>, sample: sample_of::<T>, added, given, is_gated });
         assert!(earlier.is_none_or(|earlier| earlier.id == id), "two types are called {name}");
         self
     }
@@ -136,7 +147,7 @@ impl Golden {
 
     fn decode(&self, line: &Line) -> Result<(&Type, Decoded)> {
         let root = self.types.get(&*line.root).ok_or("the test lists no type of this name")?;
-        Ok((root, (root.decode)(&line.encoded())?))
+        Ok((root, (root.decode)(&line.encoded(), root.added)?))
     }
 
     /// The lines to add, so that every type has one and every variant occurs in one. A variant that can reach the previous
@@ -157,16 +168,19 @@ impl Golden {
         let mut wanted: VecDeque<_> = self.types.keys().map(|name| (*name, String::new())).collect();
         while let Some((name, path)) = wanted.pop_front() {
             let root = &self.types[name];
-            let sampled = root.given.clone().map_or_else(|| (root.sample)(&path), |given| Ok((given, Vec::new())));
+            let sampled =
+                root.given.clone().map_or_else(|| (root.sample)(&path, root.added), |given| Ok((given, Vec::new())));
             let (bytes, choices) = sampled.unwrap_or_else(|error| panic!("{name}{path}: {error}"));
-            let decoded = (root.decode)(&bytes).unwrap_or_else(|error| panic!("{name}{path}: {error}"));
+            let decoded = (root.decode)(&bytes, root.added).unwrap_or_else(|error| panic!("{name}{path}: {error}"));
             for choice in choices {
                 // Two enums can have one name.
                 if explored.insert((choice.name, choice.variants, root.is_gated && !decoded.is_new)) {
                     wanted.extend(choice.variants.iter().map(|variant| (name, choice.path_of(variant))));
                 }
             }
-            if cover(root, &decoded) || (path.is_empty() && !lines.iter().any(|line| line.root == name)) {
+            // The first sample sets every `Option`, so it also records an added field.
+            let records = |line: &Line| line.root == name && (root.added == 0 || line.bytes == bytes);
+            if cover(root, &decoded) || (path.is_empty() && !lines.iter().any(records)) {
                 let (since, label) = (PREVIOUS_RULES + 1, decoded.printed.text);
                 missing.push(Line { root: name.to_owned(), tags: Vec::new(), bytes, since, label });
             }
@@ -175,16 +189,16 @@ impl Golden {
     }
 }
 
-fn sample_of<T: Serialize + DeserializeOwned>(path: &str) -> Result<(Vec<u8>, Vec<Choice>)> {
+fn sample_of<T: Serialize + DeserializeOwned>(path: &str, added: usize) -> Result<(Vec<u8>, Vec<Choice>)> {
     let (value, choices) = sample::<T>(path)?;
-    Ok((codec::encode(&value)?, choices))
+    Ok((codec::encode_extended(&value, added)?, choices))
 }
 
-fn decode<T: Serialize + DeserializeOwned>(bytes: &[u8]) -> Result<Decoded> {
-    let value = codec::decode::<T>(bytes)?;
+fn decode<T: Serialize + DeserializeOwned>(bytes: &[u8], added: usize) -> Result<Decoded> {
+    let value = codec::decode_extended::<T>(bytes, added)?;
     Ok(Decoded {
         printed: print(&value)?,
-        encoded_again: codec::encode(&value)?,
+        encoded_again: codec::encode_extended(&value, added)?,
         is_new: new_variant(&value).is_some(),
     })
 }
@@ -272,6 +286,22 @@ mod tests {
         };
         let after = [before.clone(), ungated.missing(&before)].concat();
         assert_faults(&ungated, &after, &["the previous release cannot decode this"]);
+    }
+
+    #[test]
+    fn an_added_field_of_a_row_needs_its_declaration_and_a_line() {
+        let mut lines = released(&golden! { #[derive(Serialize, Deserialize)] struct Root { one: u8 } });
+        #[derive(Serialize, Deserialize)]
+        struct Root {
+            one: u8,
+            two: Option<u8>,
+        }
+        assert_faults(Golden::default().extended::<Root>(0), &lines, &["cannot decode"]);
+        let mut declared = Golden::default();
+        declared.extended::<Root>(1).relabel(&mut lines);
+        assert_faults(&declared, &lines, &["DFS_UPDATE_GOLDEN=add"]);
+        lines.extend(declared.missing(&lines));
+        assert_faults(&declared, &lines, &[]);
     }
 
     #[test]

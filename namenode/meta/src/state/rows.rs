@@ -204,6 +204,9 @@ pub use xattrs::{XattrRow, xattr, xattrs};
 /// A type that is stored as the rows of one table.
 pub trait Row: Serialize + DeserializeOwned {
     const TABLE: Table;
+    /// How many of the last fields were added after the row's first release. Each is an `Option`, and `apply` may set it
+    /// only under the rules that introduce it. A row in which they are all `None` keeps its bytes, and so the state hash.
+    const ADDED_FIELDS: usize = 0;
 }
 
 /// The key of a row of type `R`.
@@ -355,12 +358,13 @@ fn prefix_end(prefix: &[u8]) -> Vec<u8> {
 
 /// A row that does not decode is damaged or from a newer version, so the result is a fault.
 pub fn decode<R: Row>(key: &[u8], bytes: &[u8]) -> Result<R, Fault> {
-    codec::decode(bytes).map_err(|error| Fault(format!("{} row {key:02x?}: {error}", R::TABLE.name())))
+    codec::decode_extended(bytes, R::ADDED_FIELDS)
+        .map_err(|error| Fault(format!("{} row {key:02x?}: {error}", R::TABLE.name())))
 }
 
 /// Encodes a row.
 pub fn encode<R: Row>(row: &R) -> Result<Vec<u8>, Fault> {
-    codec::encode(row).map_err(|error| Fault(format!("{} row: {error}", R::TABLE.name())))
+    codec::encode_extended(row, R::ADDED_FIELDS).map_err(|error| Fault(format!("{} row: {error}", R::TABLE.name())))
 }
 
 /// Two numbers as a key.

@@ -4,11 +4,16 @@ use dfs_proto::msg::junctions::JunctionId;
 use dfs_proto::{ChunkId, InodeId, NodeId, SessionId, SnapshotId};
 
 /// Implements `Row` for a type, and gives it a function `key` that joins the listed [`KeyPart`]s without separators.
-/// A documentation comment before the type's name documents that function.
+/// A documentation comment before the type's name documents that function. A final `added_fields = N` sets
+/// `Row::ADDED_FIELDS`.
 macro_rules! row {
-    ($(#[$doc:meta])* $row:ident in $table:ident, key($($argument:tt: $type:ty),*) = [$($part:expr),+]) => {
+    (
+        $(#[$doc:meta])* $row:ident in $table:ident, key($($argument:tt: $type:ty),*) = [$($part:expr),+]
+        $(, added_fields = $added:literal)?
+    ) => {
         impl $crate::state::rows::Row for $row {
             const TABLE: $crate::state::view::Table = $crate::state::view::Table::$table;
+            $(const ADDED_FIELDS: usize = $added;)?
         }
 
         impl $row {

@@ -23,7 +23,8 @@ struct Sample {
 
 fn sample<R: Row + 'static>(key: Key<R>) -> Sample {
     let row = std::any::type_name::<R>().rsplit("::").next().unwrap();
-    Sample { table: R::TABLE, row, key: key.into_bytes(), add_value: Golden::ungated::<R> }
+    let add_value: fn(&mut Golden) -> &mut Golden = |golden| golden.extended::<R>(R::ADDED_FIELDS);
+    Sample { table: R::TABLE, row, key: key.into_bytes(), add_value }
 }
 
 const NUMBERS: [u64; 4] = [0x0102_0304_0506_0708, 0x1112_1314_1516_1718, 0x2122_2324_2526_2728, 0x3132_3334_3536_3738];
@@ -212,7 +213,7 @@ fn every_row_keeps_its_value_bytes() {
     for sample in samples(NUMBERS, "ssd", Setting::DirectoryDelegations) {
         (sample.add_value)(&mut golden);
     }
-    golden.value("InodeRowByField", inode_row());
+    golden.value("InodeRowByField", inode_row(), InodeRow::ADDED_FIELDS);
     golden.check(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src/state/rows/values.golden"));
 }
 
