@@ -6,6 +6,7 @@ use crate::attr::Timestamp;
 use crate::ids::{ChunkId, ClusterId, NodeId};
 use crate::msg::group::NamenodeAddr;
 use crate::msg::meta::ChunkLocation;
+use crate::tags::tagged;
 
 /// Backups that pin chunks at one time.
 pub const BACKUPS_MAX: usize = 256;
@@ -20,44 +21,46 @@ pub const BACKUP_PAGE_BYTES: usize = 512 << 10;
 pub const FULL_BACKUP_MARK: &str = "-full-";
 
 /// All requests go to the leader. Only `SafeMode` is allowed without an administrator's certificate.
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, Debug)]
 pub enum BackupRequest {
     /// Pins the chunks and freezes a view of the rows. `location` says where the caller stores the backup. Answer:
     /// `Begun`.
-    Begin { name: String, location: String },
+    Begin { name: String, location: String } = 0,
     /// Rows of the frozen view. Refused as `Stale` if this leader does not hold the view. Answer: `Page`.
-    Page { name: String, from: BackupCursor },
+    Page { name: String, from: BackupCursor } = 1,
     /// The backup is stored, so its pin stays until `Remove`. Answer: `Done`.
-    Finish { name: String },
+    Finish { name: String } = 2,
     /// Releases a pin, if it exists. Answer: `Done`.
-    Remove { name: String },
+    Remove { name: String } = 3,
     /// Answer: `List`.
-    List,
+    List = 4,
     /// Answer: `SafeMode`.
-    SafeMode,
+    SafeMode = 5,
     /// Answer: `Done`.
-    LeaveSafeMode,
+    LeaveSafeMode = 6,
     /// The replicas of a chunk, with a capability to read it. Refused as `Stale` without the pin. Answer: `Located`.
-    Locate { name: String, chunk: ChunkId },
+    Locate { name: String, chunk: ChunkId } = 7,
     /// Records a run of a full backup. Refused as `Stale` without the pin. Answer: `Runs`.
-    RecordRun { name: String, complete: bool },
+    RecordRun { name: String, complete: bool } = 8,
 }
 
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, Debug)]
 pub enum BackupReply {
-    Done,
-    Begun(Box<BackupManifest>),
+    Done = 0,
+    Begun(Box<BackupManifest>) = 1,
     /// `next` is `None` on the last page.
     Page {
         page: BackupPage,
         next: Option<BackupCursor>,
-    },
-    List(Backups),
+    } = 2,
+    List(Backups) = 3,
     /// `None` unless the cluster is in safe mode.
-    SafeMode(Option<SafeMode>),
-    Located(ChunkLocation),
+    SafeMode(Option<SafeMode>) = 4,
+    Located(ChunkLocation) = 5,
     /// The names of the recorded runs of full backups.
-    Runs(Vec<String>),
+    Runs(Vec<String>) = 6,
 }
 
 /// Describes one backup. It is also the first block of a backup file.

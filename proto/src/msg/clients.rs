@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use super::meta::{LockClaim, LockOwner};
+use crate::tags::tagged;
 use crate::{InodeId, SessionId};
 
 /// The entries of a [`LockList`], and of each list in a [`LockReport`]. A list then fits into one message.
@@ -17,25 +18,27 @@ pub const PROGRAM_MAX: usize = 16;
 /// The files and directories that an [`Eviction`] names.
 pub const AT_RISK_MAX: usize = 100;
 
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, Debug)]
 pub enum ClientsRequest {
     /// The locks of one file, or of all. Reply: `Locks`.
-    Locks { only: Option<InodeId> },
+    Locks { only: Option<InodeId> } = 0,
     /// Reply: `Done`.
-    ReportLocks { session: SessionId, report: LockReport },
+    ReportLocks { session: SessionId, report: LockReport } = 1,
     /// Reply: `Evicted`.
-    Evict { session: SessionId },
+    Evict { session: SessionId } = 2,
     /// After [`Inquiry::Evict`]: all changes are stored. Reply: `Done`, and the leader refuses the session from then on.
-    Flushed { session: SessionId },
+    Flushed { session: SessionId } = 3,
     /// After `Flushed`: the client no longer relies on the session's lease. Reply: `Done`.
-    Released { session: SessionId },
+    Released { session: SessionId } = 4,
 }
 
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, Debug)]
 pub enum ClientsReply {
-    Done,
-    Locks(LockList),
-    Evicted(Eviction),
+    Done = 0,
+    Locks(LockList) = 1,
+    Evicted(Eviction) = 2,
 }
 
 /// What the leader asks of a client on its watch stream.

@@ -2,20 +2,24 @@
 
 use serde::{Deserialize, Serialize};
 
-#[derive(Clone, Copy, Serialize, Deserialize, Debug)]
+use crate::tags::tagged;
+
+#[tagged]
+#[derive(Clone, Copy, Debug)]
 pub enum CompressionRequest {
     /// From a datanode. Reply: `After`.
-    Report(Saving),
+    Report(Saving) = 0,
     /// Reply: `Total`.
-    Total,
+    Total = 1,
 }
 
-#[derive(Clone, Copy, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, Copy, Debug)]
 pub enum CompressionReply {
     /// The setting `compress-after`.
-    After { seconds: u64 },
+    After { seconds: u64 } = 0,
     /// The sum of the datanodes' recent reports.
-    Total(Saving),
+    Total(Saving) = 1,
 }
 
 /// The data of compressed replicas, before and after.

@@ -2,18 +2,20 @@
 
 use std::net::SocketAddr;
 
-use serde::{Deserialize, Serialize};
+use crate::tags::tagged;
 
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, Debug)]
 pub enum ConsoleRequest {
     /// From an administrator: a token for one login to the console of this namenode. Answer: `Login`.
-    Login,
+    Login = 0,
     /// From another namenode: what `/api/PAGE?QUERY` returns on this one. The sender has checked the login. Answer:
     /// `Json`, of up to `limits::RAFT_FRAME_MAX` bytes.
-    Page { page: String, query: String, logged_in: bool },
+    Page { page: String, query: String, logged_in: bool } = 1,
 }
 
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, Debug)]
 pub enum ConsoleReply {
     /// `addr` is the address that the console is bound to, and `host` its configured host name.
     Login {
@@ -22,6 +24,6 @@ pub enum ConsoleReply {
         https: bool,
         token: String,
         valid_s: u64,
-    },
-    Json(String),
+    } = 0,
+    Json(String) = 1,
 }

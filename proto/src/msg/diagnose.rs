@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::attr::Timestamp;
 use crate::ids::{ChunkId, InodeId, NodeId};
+use crate::tags::tagged;
 
 /// Chunks in one page of `Exposed`, and in one `Files` request.
 pub const CHUNKS_MAX: usize = 8192;
@@ -14,42 +15,44 @@ pub const PATHS_BYTES_MAX: usize = 512 << 10;
 /// Nodes in one simulated failure.
 pub const FAILED_MAX: usize = 4096;
 
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DiagnoseRequest {
     /// The chunks from the id `from` on that have no readable replica outside the datanodes `failed`. If `failed` is
     /// empty: those that have none outside one datanode, machine or named rack. Answer: `Exposed`.
-    Exposed { failed: Vec<NodeId>, from: ChunkId },
+    Exposed { failed: Vec<NodeId>, from: ChunkId } = 0,
     /// The files that use these chunks; for the first chunk, from the inode `from` on. Answer: `Files`.
-    Files { chunks: Vec<ChunkId>, from: InodeId },
+    Files { chunks: Vec<ChunkId>, from: InodeId } = 1,
     /// One path for each inode. Reads every name in the file system. Administrators only. Answer: `Paths`.
-    Paths { inodes: Vec<InodeId> },
+    Paths { inodes: Vec<InodeId> } = 2,
     /// Runs the repair planner as if these datanodes were dead. Answer: `Forecast`.
-    Forecast { failed: Vec<NodeId> },
+    Forecast { failed: Vec<NodeId> } = 3,
     /// Answered by any namenode about itself. `disks` also times syncs, for administrators only. Answer: `Probe`.
-    Probe { disks: bool },
+    Probe { disks: bool } = 4,
     /// Answered by any namenode about its data directory. Answer: `Encryption`.
-    Encryption,
+    Encryption = 5,
     /// For each chunk, one path in a snapshot that keeps deleted data in it. Administrators only. Answer: `Paths`.
-    SnapshotPaths { chunks: Vec<ChunkId> },
+    SnapshotPaths { chunks: Vec<ChunkId> } = 6,
 }
 
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum DiagnoseReply {
     /// `next` is `None` on the last page. An earlier page may be empty.
     Exposed {
         chunks: Vec<ExposedChunk>,
         next: Option<ChunkId>,
-    },
+    } = 0,
     /// An inode appears once for each chunk that it uses. `next` is the index of the chunk, and the inode, to go on from.
     Files {
         inodes: Vec<InodeId>,
         next: Option<(u32, InodeId)>,
-    },
+    } = 1,
     /// For as many of the first inodes as fit, and at least one. `None` for a file without a name.
-    Paths(Vec<Option<Vec<u8>>>),
-    Forecast(Forecast),
-    Probe(Probe),
-    Encryption(Vec<(String, Protection)>),
+    Paths(Vec<Option<Vec<u8>>>) = 2,
+    Forecast(Forecast) = 3,
+    Probe(Probe) = 4,
+    Encryption(Vec<(String, Protection)>) = 5,
 }
 
 /// What encrypts a directory of a node.

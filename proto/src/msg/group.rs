@@ -7,34 +7,37 @@ use std::net::SocketAddr;
 use serde::{Deserialize, Serialize};
 
 use crate::ids::NodeId;
+use crate::tags::tagged;
 
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum GroupRequest {
     /// Lists the members and their states. Any namenode answers it for any role, which is how clients and datanodes
     /// learn of members that are not in their configuration. Answer: `Members`.
-    Show,
+    Show = 0,
     /// Adds a running, empty namenode as a voter. Answer: `Changed`, once it votes. A repeated request joins the change
     /// in progress, or reports that it is done. While the new namenode catches up, the answer is `Unavailable`, and the
     /// caller should retry.
-    Add(NamenodeAddr),
+    Add(NamenodeAddr) = 1,
     /// Permanently removes a member. Answer: `Changed`.
-    Remove { node: NodeId },
+    Remove { node: NodeId } = 2,
     /// `new` takes the place of `old` in one step. Answer: `Changed`.
-    Replace { old: NodeId, new: NamenodeAddr },
+    Replace { old: NodeId, new: NamenodeAddr } = 3,
     /// Transfers the leadership to another member. The request names that member, so it is idempotent: it does nothing
     /// once that member leads. Answer: `Leads`.
-    HandOver { to: NodeId },
+    HandOver { to: NodeId } = 4,
     /// Makes every namenode record the hash of its state at one log entry, which `GroupStatus::checks` then reports.
     /// Answer: `Changed`.
-    CheckState,
+    CheckState = 5,
 }
 
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum GroupReply {
-    Members(GroupStatus),
-    Changed,
+    Members(GroupStatus) = 0,
+    Changed = 1,
     /// The ID of the leader.
-    Leads(NodeId),
+    Leads(NodeId) = 2,
 }
 
 /// A namenode's ID, name and address.

@@ -11,6 +11,7 @@ use crate::limits::{NAMENODES_MAX, NODE_NAME_MAX};
 use crate::msg::admin::{AdminState, AdminStatePlan, Balance, Trash};
 use crate::msg::keys::{KeyInfo, Renewal};
 use crate::settings::Setting;
+use crate::tags::tagged;
 
 pub const GROUPS_MAX: usize = 8;
 
@@ -111,63 +112,65 @@ impl GroupEntry {
     }
 }
 
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, Debug)]
 pub enum GroupsRequest {
     /// Reply: `List`.
-    List,
+    List = 0,
     /// To group 0: records a formed group, or the new addresses of a known one. Reply: `Done`.
-    Add(Vec<Contact>),
+    Add(Vec<Contact>) = 1,
     /// From a datanode to any namenode: the groups that it serves, and the bytes that the other groups have promised to
     /// their clients. Reply: `Shared` from a leader, and otherwise `Done`.
-    Share { groups: Vec<GroupEntry>, promised_bytes: u64 },
+    Share { groups: Vec<GroupEntry>, promised_bytes: u64 } = 2,
     /// From group 0's leader, like the following requests. Reply: `Probed`.
-    Probe,
+    Probe = 3,
     /// A page of the shared state. The receiver refuses any `ticket` but its current one, which it then increments. The
     /// last page has the digest of all pages. Reply: `Copied`.
-    Copy { ticket: u64, items: Vec<SharedItem>, digest: Option<[u8; 32]> },
+    Copy { ticket: u64, items: Vec<SharedItem>, digest: Option<[u8; 32]> } = 4,
     /// What depends on a datanode in the receiver's group. Reply: `Weighed`.
-    Weigh(NodeId),
+    Weigh(NodeId) = 5,
     /// Fails if a compliance lock forbids the revocation of this datanode. Reply: `Done`.
-    MayRevoke(NodeId),
+    MayRevoke(NodeId) = 6,
     /// From an administrator to group 0: retires a group. It can be repeated. Reply: `Done`.
-    Remove { group: u8, accept_loss: bool },
+    Remove { group: u8, accept_loss: bool } = 7,
     /// From group 0's leader: fails if the receiver has data that prevents its removal. Reply: `Done`.
-    MayRemove { accept_loss: bool },
+    MayRemove { accept_loss: bool } = 8,
     /// From a client or a datanode to group 0. Reply: `Removed`.
-    Removed,
+    Removed = 9,
     /// From a client to any group: whether this holder has write leases there. Reply: `HasLeases`.
-    HasLeases(String),
+    HasLeases(String) = 10,
     /// From group 0's leader, before a copy: what the receiver lacks to check confined keys. Reply: `Access`.
-    InquireAccess,
+    InquireAccess = 11,
     /// From a client to group 0: the groups in which its key can reach anything. Reply: `List`.
-    OfKey,
+    OfKey = 12,
 }
 
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, Debug)]
 pub enum GroupsReply {
-    Done,
-    List(Vec<GroupEntry>),
+    Done = 0,
+    List(Vec<GroupEntry>) = 1,
     /// The leader's list, and the bytes that it has promised.
     Shared {
         groups: Vec<GroupEntry>,
         promised_bytes: u64,
-    },
+    } = 2,
     /// `digest` is that of the last complete copy in the leader's term.
     Probed {
         entry: GroupEntry,
         ticket: u64,
         digest: Option<[u8; 32]>,
-    },
+    } = 3,
     /// The leaving datanodes of the page that the group no longer needs.
     Copied {
         released: Vec<NodeId>,
-    },
-    Weighed(Option<AdminStatePlan>),
+    } = 4,
+    Weighed(Option<AdminStatePlan>) = 5,
     /// The numbers of the removed groups.
-    Removed(Vec<u8>),
-    HasLeases(bool),
+    Removed(Vec<u8>) = 6,
+    HasLeases(bool) = 7,
     /// An encoded report.
-    Access(Vec<u8>),
+    Access(Vec<u8>) = 8,
 }
 
 /// A part of the state that group 0 owns, and the other groups copy.

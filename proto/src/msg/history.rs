@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::msg::hadoop::CallAttempt;
 use crate::msg::meta::DirEntry;
+use crate::tags::tagged;
 use crate::{Attr, FileKind, InodeId, Name, SnapshotId, Timestamp};
 
 /// The names of scheduled snapshots begin with this.
@@ -33,30 +34,31 @@ pub fn present(inode: InodeId) -> InodeId {
     inode.snapshot().map_or(inode, |(_, own)| own)
 }
 
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HistoryRequest {
     /// Reply: `Taken` for `Take`, and otherwise `Done`.
-    Change { directory: InodeId, change: SnapshotChange },
+    Change { directory: InodeId, change: SnapshotChange } = 0,
     /// The `.snapshots` of a directory that has snapshots. Reply: `Listing`.
-    Listing { directory: InodeId },
+    Listing { directory: InodeId } = 1,
     /// The snapshots that the caller can reach, by directory and number, up to the directory `last`. Reply: `Snapshots`.
-    Snapshots { from: (InodeId, SnapshotId), last: InodeId },
+    Snapshots { from: (InodeId, SnapshotId), last: InodeId } = 2,
     /// The schedules that the caller can reach. Reply: `Schedules`.
-    Schedules { from: InodeId },
+    Schedules { from: InodeId } = 3,
     /// The inodes that differ between two states of one directory. Reply: `Differing`.
-    Differing { sides: [InodeId; 2], from: Option<(SnapshotId, Vec<u8>)> },
+    Differing { sides: [InodeId; 2], from: Option<(SnapshotId, Vec<u8>)> } = 4,
     /// The changes below a directory. Without a cursor, the reply has only the end of the feed. Reply: `Changes`.
-    Changes { directory: InodeId, cursor: Option<Cursor> },
+    Changes { directory: InodeId, cursor: Option<Cursor> } = 5,
     /// The trash entries of a subtree key, after the cookies of a bin and of an entry. Reply: `Trash`.
-    Trash { after: (u64, u64) },
+    Trash { after: (u64, u64) } = 6,
     /// A `Change` that the cluster records under a Hadoop client's call.
-    HadoopChange { directory: InodeId, change: SnapshotChange, call: CallAttempt },
+    HadoopChange { directory: InodeId, change: SnapshotChange, call: CallAttempt } = 7,
     /// The session belongs to a mount. A flush waits for it if, and only if, it is writable. Reply: `Done`.
-    DeclareMount { is_writable: bool },
+    DeclareMount { is_writable: bool } = 8,
     /// Makes all mounts flush, before a comparison with the present tree. Reply: `Flushed`.
-    Flush,
+    Flush = 9,
     /// Which of at most [`UNREADABLE_MAX`] files have data that no datanode can serve. Reply: `Unreadable`.
-    Unreadable { files: Vec<InodeId> },
+    Unreadable { files: Vec<InodeId> } = 10,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
@@ -78,38 +80,39 @@ pub enum SnapshotChange {
     },
 }
 
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum HistoryReply {
-    Done,
-    Taken(Snapshot),
-    Listing(Attr),
+    Done = 0,
+    Taken(Snapshot) = 1,
+    Listing(Attr) = 2,
     Snapshots {
         list: Vec<Snapshot>,
         next: Option<(InodeId, SnapshotId)>,
-    },
+    } = 3,
     Schedules {
         list: Vec<Schedule>,
         next: Option<InodeId>,
-    },
+    } = 4,
     Differing {
         sides: [Vec<TreeEntry>; 2],
         next: Option<(SnapshotId, Vec<u8>)>,
-    },
+    } = 5,
     Changes {
         list: Vec<Change>,
         next: Cursor,
         is_end: bool,
-    },
+    } = 6,
     /// Each entry with its bin.
     Trash {
         list: Vec<(InodeId, DirEntry)>,
         next: Option<(u64, u64)>,
-    },
+    } = 7,
     /// The number of clients that did not flush in time.
     Flushed {
         late: u32,
-    },
-    Unreadable(Vec<InodeId>),
+    } = 8,
+    Unreadable(Vec<InodeId>) = 9,
 }
 
 /// A snapshot of a directory, or of the whole tree.

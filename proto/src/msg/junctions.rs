@@ -8,6 +8,7 @@ use crate::msg::backup::BackupManifest;
 use crate::msg::groups::{GROUP_INODES, GroupId};
 use crate::msg::history::present;
 use crate::msg::policy::Policy;
+use crate::tags::tagged;
 use crate::{Caller, InodeId, Name, Timestamp};
 
 pub const JUNCTIONS_MAX: usize = 1024;
@@ -98,35 +99,37 @@ pub fn stub_of(target: InodeId) -> Option<InodeId> {
 }
 
 /// Each request can be repeated. It goes to group 0 unless it says otherwise.
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, Debug)]
 pub enum JunctionRequest {
     /// Creates a directory in `group`, as `mkdir` would. A repeated request has the same random `mark`. Reply: `Added`.
-    Add { caller: Caller, parent: InodeId, name: Name, group: u8, mode: u16, umask: u16, mark: u64 },
+    Add { caller: Caller, parent: InodeId, name: Name, group: u8, mode: u16, umask: u16, mark: u64 } = 0,
     /// Gives a stub to a target that has none. Reply: `Added`.
-    Attach { parent: InodeId, name: Name, junction: JunctionId },
+    Attach { parent: InodeId, name: Name, junction: JunctionId } = 1,
     /// Removes an empty junction, as `rmdir` would. Reply: `Done`.
-    Remove { caller: Caller, junction: JunctionId },
+    Remove { caller: Caller, junction: JunctionId } = 2,
     /// The junctions at or below a directory, which can be in a snapshot, from the ID `from` on. Reply: `List`.
-    List { caller: Caller, below: InodeId, from: JunctionId },
+    List { caller: Caller, below: InodeId, from: JunctionId } = 3,
     /// To another group: its targets from this ID on. Reply: `Targets`.
-    Targets { from: JunctionId },
+    Targets { from: JunctionId } = 4,
     /// To another group: the junction in which each directory is, or was before its removal. Reply: `Containing`.
-    Containing(Vec<InodeId>),
+    Containing(Vec<InodeId>) = 5,
     /// `BackupRequest::Begin` in all groups at one instant, with a location for each in their order. Reply: `Begun`.
-    BeginBackup { name: String, locations: Vec<String> },
+    BeginBackup { name: String, locations: Vec<String> } = 6,
     /// From group 0's leader to another group: an encoded step of a transaction. Reply: `Step`.
-    Step(Vec<u8>),
+    Step(Vec<u8>) = 7,
 }
 
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, Debug)]
 pub enum JunctionReply {
-    Done,
-    Added(JunctionId),
-    List { list: Vec<Junction>, next: Option<JunctionId> },
-    Targets { list: Vec<Target>, next: Option<JunctionId> },
-    Containing(Vec<Option<JunctionId>>),
-    Begun(Vec<BackupManifest>),
-    Step(Vec<u8>),
+    Done = 0,
+    Added(JunctionId) = 1,
+    List { list: Vec<Junction>, next: Option<JunctionId> } = 2,
+    Targets { list: Vec<Target>, next: Option<JunctionId> } = 3,
+    Containing(Vec<Option<JunctionId>>) = 4,
+    Begun(Vec<BackupManifest>) = 5,
+    Step(Vec<u8>) = 6,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]

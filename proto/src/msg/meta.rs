@@ -43,36 +43,20 @@ pub enum MetaRequest {
         description: String,
     } = 0,
     /// Renews the session's lease. The client sends it three times per lease period.
-    Renew {
-        session: SessionId,
-    } = 1,
+    Renew { session: SessionId } = 1,
     /// The session has stored all changes from before the flush request with this number (`InvalidateInodes::store`).
     /// Answered with `Done`.
-    Stored {
-        session: SessionId,
-        number: u64,
-    } = 12,
+    Stored { session: SessionId, number: u64 } = 12,
     /// Replaces the session's space reservation. Answered with `Space`.
-    ReserveSpace {
-        session: SessionId,
-        request: SpaceRequest,
-    } = 16,
+    ReserveSpace { session: SessionId, request: SpaceRequest } = 16,
     /// For activity accounting; sent about once a second while the session reads. Answered with `Done`.
-    ReportReads {
-        session: SessionId,
-        report: activity::ReadReport,
-    } = 14,
+    ReportReads { session: SessionId, report: activity::ReadReport } = 14,
     /// Repeated until an administrator has acknowledged the losses. Answered with `LossesAcknowledged`.
-    ReportLoss {
-        session: SessionId,
-        report: LossReport,
-    } = 17,
+    ReportLoss { session: SessionId, report: LossReport } = 17,
     /// Reply: `ServiceReply::Term`.
     MountState(mounts::MountState) = [256, 0, 5],
     /// The mount has stored or reported the pending changes of its ended session. Reply: `Done`.
-    SettleMount {
-        session: SessionId,
-    } = [256, 0, 6],
+    SettleMount { session: SessionId } = [256, 0, 6],
     /// Counts the ended sessions whose pending changes are unaccounted for. Reply: `ServiceReply::UnsettledMounts`.
     UnsettledMounts = [256, 0, 7],
     /// Reply: `ServiceReply::Clients`.
@@ -103,59 +87,32 @@ pub enum MetaRequest {
         request: Box<MetaRequest>,
     } = [256, 1],
     /// Fences the earlier attempts at a call. Answered with `Mutated` if one has a recorded reply, and otherwise with `Done`.
-    ResumeCall {
-        session: SessionId,
-        call: CallAttempt,
-    } = 19,
+    ResumeCall { session: SessionId, call: CallAttempt } = 19,
 
     // Queries and caching.
     /// A linearizable read.
-    Query {
-        session: SessionId,
-        caller: Caller,
-        query: Query,
-    } = 3,
+    Query { session: SessionId, caller: Caller, query: Query } = 3,
     /// As `Query`, and registers the answer for invalidation on the session's cache stream `cache_stream`. Answered with
     /// `MetaReply::CacheableAnswer`.
-    CachingQuery {
-        session: SessionId,
-        caller: Caller,
-        query: Query,
-        cache_stream: u64,
-    } = 7,
+    CachingQuery { session: SessionId, caller: Caller, query: Query, cache_stream: u64 } = 7,
     /// A `CachingQuery` whose sender accepts a lease on a part of the answer. Reply: a `PartialReply`.
     PartialQuery {
         #[serde(deserialize_with = "enclosed_request")]
         request: Box<MetaRequest>,
     } = [256, 2],
     /// A look-up as in a `PartialQuery`, and a read-only open of the file that it finds. Reply: `ServiceReply::LookedUp`.
-    LookupAndOpen {
-        session: SessionId,
-        cache_stream: u64,
-        caller: Caller,
-        parent: InodeId,
-        name: Name,
-    } = [256, 0, 34],
+    LookupAndOpen { session: SessionId, cache_stream: u64, caller: Caller, parent: InodeId, name: Name } = [256, 0, 34],
     /// Opens the stream on which the leader invalidates the session's cache, and ends the session's previous one. Reply:
     /// `ServiceReply::CacheStreamOpened`. The client then answers each `Invalidation` with an `InvalidationAck`, once it has dropped those entries.
-    OpenCacheStream {
-        session: SessionId,
-    } = [256, 0, 18],
+    OpenCacheStream { session: SessionId } = [256, 0, 18],
 
     // Open files, locks and tokens.
     /// The session has closed its last handle on these inodes. The client sends this lazily, in batches of at most
     /// `limits::OPENS_PAGE_MAX`. Answered with `Done`.
-    Closed {
-        session: SessionId,
-        inodes: Vec<InodeId>,
-    } = 10,
+    Closed { session: SessionId, inodes: Vec<InodeId> } = 10,
     /// The inodes that the session has open, in pages of at most `limits::OPENS_PAGE_MAX`. The leader asks for them
     /// with `MetaReply::Announce`. Answered with `Done`.
-    Announce {
-        session: SessionId,
-        inodes: Vec<InodeId>,
-        last: bool,
-    } = 11,
+    Announce { session: SessionId, inodes: Vec<InodeId>, last: bool } = 11,
     /// Waits until an `Op::Lock` with the same claim may succeed, for at most `wait_ms` and `limits::LOCK_WAIT_MAX_MS`.
     /// It changes no replicated state. `Done` means that the client should request the lock now. `WouldBlock` means not
     /// yet, and the leader briefly keeps the client's place in the queue. The answer can also be `Deadlock`. A
@@ -169,73 +126,38 @@ pub enum MetaRequest {
         wait_ms: u64,
     } = 9,
     /// Reply: `Done`. The stream then carries `FromMount` and `ToMount` messages.
-    TokenStream {
-        session: SessionId,
-    } = [256, 0, 8],
+    TokenStream { session: SessionId } = [256, 0, 8],
     /// Reply: `Done`.
-    ClaimTokens {
-        session: SessionId,
-        claims: Vec<tokens::Claim>,
-    } = [256, 0, 9],
+    ClaimTokens { session: SessionId, claims: Vec<tokens::Claim> } = [256, 0, 9],
     /// A mount has extended a file. Reply: `Done`, when the other mounts that have it open know its size.
     #[since(10)]
-    AnnounceSize {
-        session: SessionId,
-        inode: InodeId,
-    } = [256, 0, 35],
+    AnnounceSize { session: SessionId, inode: InodeId } = [256, 0, 35],
 
     // Chunks.
     /// A client found a replica missing or damaged.
-    ReportBad {
-        chunk: ChunkId,
-        epoch: Epoch,
-        node: NodeId,
-        reason: String,
-    } = 4,
+    ReportBad { chunk: ChunkId, epoch: Epoch, node: NodeId, reason: String } = 4,
     /// Asks for the stripe of a chunk that the client may read but cannot. Answered with `Stripe`.
-    LocateStripe {
-        capability: Capability,
-    } = 15,
+    LocateStripe { capability: Capability } = 15,
     /// Reply: `ServiceReply::Compression`.
     Compression(compression::CompressionRequest) = [256, 0, 14],
 
     // Snapshots, the change feed and quotas.
     /// Snapshots of directories, diffs and the change feed. Answered with `History`.
-    History {
-        session: SessionId,
-        caller: Caller,
-        request: Box<HistoryRequest>,
-    } = 20,
+    History { session: SessionId, caller: Caller, request: Box<HistoryRequest> } = 20,
     /// Reply: `ServiceReply::Protection`.
-    Protection {
-        request: protection::ProtectionRequest,
-        caller: Caller,
-    } = [256, 0, 12],
+    Protection { request: protection::ProtectionRequest, caller: Caller } = [256, 0, 12],
     /// A page of the whole change feed with its authors. Without a cursor it is the oldest. Reply: `ServiceReply::Blame`.
-    Blame {
-        from: Option<history::Cursor>,
-    } = [256, 0, 13],
+    Blame { from: Option<history::Cursor> } = [256, 0, 13],
     /// Reply: `ServiceReply::Quota`.
-    Quota {
-        session: SessionId,
-        caller: Caller,
-        request: quotas::QuotaRequest,
-    } = [256, 0, 3],
+    Quota { session: SessionId, caller: Caller, request: quotas::QuotaRequest } = [256, 0, 3],
 
     // Keys.
     /// To group 0: records a key for one user, with that user's supplementary groups. Reply: `Done`.
-    RegisterUserKey {
-        key: Box<keys::KeyInfo>,
-        groups: Vec<u32>,
-    } = [256, 0, 30],
+    RegisterUserKey { key: Box<keys::KeyInfo>, groups: Vec<u32> } = [256, 0, 30],
     /// A restricted key can ask only about itself. Reply: `ServiceReply::KeyGroups`.
-    KeyGroups {
-        key: NodeId,
-    } = [256, 0, 31],
+    KeyGroups { key: NodeId } = [256, 0, 31],
     /// Lets a subtree key reach the snapshots, trash and changes from before its creation. Reply: `Done`.
-    OpenHistory {
-        key: NodeId,
-    } = [256, 0, 4],
+    OpenHistory { key: NodeId } = [256, 0, 4],
     /// Reply: `ServiceReply::ConfirmedKeys`.
     ConfirmedKeys = [256, 0, 23],
     /// To group 0: enables keys that a full restore has disabled. Reply: `Done`.
@@ -250,12 +172,10 @@ pub enum MetaRequest {
     Migration(migration::MigrationRequest) = [256, 0, 26],
 
     // Administration and diagnosis.
+    /// Answered with `Admin`.
     Admin(admin::AdminRequest) = 6,
     /// Runs steps of `fsck /`, and starts no further one after `budget_ms`. Reply: `ServiceReply::Checked`.
-    Check {
-        from: u32,
-        budget_ms: u32,
-    } = [256, 0, 16],
+    Check { from: u32, budget_ms: u32 } = [256, 0, 16],
     /// Reply: `ServiceReply::Time`.
     Time = [256, 0, 11],
     /// Reply: `ServiceReply::DiskSpace`.
@@ -266,13 +186,12 @@ pub enum MetaRequest {
     Paths(reachability::PathRequest) = [256, 0, 19],
 
     // From datanodes.
+    /// Heartbeats and reports. Answered with `Node`.
     Node(node::NodeRequest) = 5,
     /// Asks any namenode of a formed cluster. Reply: `ServiceReply::Forming`.
     Forming = [256, 0, 0],
     /// A datanode reports the backup that it remembers, and an administrator none. Reply: `ServiceReply::NewestBackup`.
-    NewestBackup {
-        known: Option<backup::KnownBackup>,
-    } = [256, 0, 2],
+    NewestBackup { known: Option<backup::KnownBackup> } = [256, 0, 2],
     /// A datanode's list of revoked certificates, which a leader in safe mode adds to its own. Reply: `Done`.
     KnownRevocations(Vec<NodeId>) = [256, 0, 1],
     /// A datanode gives its copy of the confirmed keys to a new leader of group 0. Reply: `Done`.
@@ -283,18 +202,12 @@ pub enum MetaRequest {
     /// From a datanode. Reply: `Done`.
     LeftRecords(session_journal::LeftRecords) = [256, 0, 10],
     /// A datanode asks whether it may serve a chunk to the datanode `reader`. Reply: `Done`, or the error `Forbidden`.
-    MayRead {
-        reader: NodeId,
-        chunk: ChunkId,
-    } = [256, 0, 25],
+    MayRead { reader: NodeId, chunk: ChunkId } = [256, 0, 25],
     /// A datanode asks whether a leader has signed this capability of a restricted key. Reply: `Done`, or the error
     /// `Forbidden` or `CapabilityExpired`.
     VerifyCapability(Capability) = [256, 0, 27],
     /// The same for a ticket that the restricted key `holder` has presented.
-    VerifyTicket {
-        holder: NodeId,
-        ticket: StripeTicket,
-    } = [256, 0, 28],
+    VerifyTicket { holder: NodeId, ticket: StripeTicket } = [256, 0, 28],
 }
 
 fn enclosed_request<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<MetaRequest>, D::Error> {
@@ -396,7 +309,8 @@ pub struct SessionGrant {
 }
 
 /// A mutation. Permissions are checked when it is applied, for the caller in the request.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Op {
     /// Creates a file, directory, symlink or special file. Reply: `Made`.
     Make {
@@ -410,9 +324,9 @@ pub enum Op {
         /// Also open it: the reply carries a grant with these accesses (read, write).
         open: Option<(bool, bool)>,
         replication: Option<u8>,
-    },
+    } = 0,
     /// Creates a hard link. Reply: `Attr`.
-    Link { inode: InodeId, parent: InodeId, name: Name },
+    Link { inode: InodeId, parent: InodeId, name: Name } = 1,
     /// Removes a name that does not refer to a directory. Reply: `Removed`.
     Unlink {
         parent: InodeId,
@@ -420,9 +334,9 @@ pub enum Op {
         /// If the name refers to this inode, the session holds the inode without a name until `Release`. This is not
         /// needed for a file that the leader knows to be open.
         hold: Option<InodeId>,
-    },
+    } = 2,
     /// Removes an empty directory. Reply: `Done`.
-    Rmdir { parent: InodeId, name: Name },
+    Rmdir { parent: InodeId, name: Name } = 3,
     /// Reply: `Removed`, with the inode that the new name referred to before, if any.
     Rename {
         from_parent: InodeId,
@@ -432,13 +346,13 @@ pub enum Op {
         mode: RenameMode,
         /// As in `Unlink`, for the inode that loses its name.
         hold: Option<InodeId>,
-    },
+    } = 4,
     /// Reply: `Attr`. A change of size through an open handle includes the handle's write grant. If the size in the
     /// reply exceeds the requested one, the truncation is incomplete and nothing else has changed, so the client must
     /// repeat the request.
-    SetAttr { inode: InodeId, set: SetAttr, grant: Option<Grant> },
+    SetAttr { inode: InodeId, set: SetAttr, grant: Option<Grant> } = 5,
     /// The session no longer has these held, nameless inodes open. Reply: `Done`.
-    Release { inodes: Vec<InodeId> },
+    Release { inodes: Vec<InodeId> } = 6,
     /// New chunks for this session to append to. Reply: `Chunks`.
     AllocateChunks {
         count: u8,
@@ -446,12 +360,12 @@ pub enum Op {
         /// The datanodes that have recently failed for this client, the most recent first. The leader uses them only if
         /// there are no others, and then in reverse order.
         avoid: Vec<NodeId>,
-    },
+    } = 7,
     /// Atomically makes appended bytes part of files, and seals chunks. Reply: `Committed`.
-    Commit { chunks: Vec<ChunkCommit>, files: Vec<FileCommit> },
+    Commit { chunks: Vec<ChunkCommit>, files: Vec<FileCommit> } = 8,
     /// Ends the session gracefully. It seals the session's open chunks except journals, and releases everything that
     /// the session held. Reply: `Done`.
-    CloseSession,
+    CloseSession = 9,
     /// Makes the range part of the file, as fallocate(2). Reply: `Ranged`.
     Fallocate {
         inode: InodeId,
@@ -463,7 +377,7 @@ pub enum Op {
         zero: bool,
         /// The file does not grow to the end of the range.
         keep_size: bool,
-    },
+    } = 10,
     /// Makes `[offset, offset + len)` of a file share the bytes of another range of this or another file, without
     /// copying them. It stops at the end of the source, and before bytes that cannot be shared. Reply: `Ranged`.
     CloneRange {
@@ -476,15 +390,15 @@ pub enum Op {
         grant: Grant,
         offset: u64,
         len: u64,
-    },
+    } = 11,
     /// Updates the atime of files that were read. It skips files that have been removed or changed since. Reply:
     /// `Done`.
-    RecordReads { reads: Vec<FileRead> },
+    RecordReads { reads: Vec<FileRead> } = 12,
     /// Locks a range of a file for an owner in this session, replacing that owner's locks in the range. Fails with
     /// `WouldBlock` if another owner holds a conflicting lock. Reply: `Done`.
-    Lock { inode: InodeId, claim: LockClaim },
+    Lock { inode: InodeId, claim: LockClaim } = 13,
     /// Releases an owner's locks in a range. It succeeds even if there are none. Reply: `Done`.
-    Unlock { inode: InodeId, owner: LockOwner, range: LockRange },
+    Unlock { inode: InodeId, owner: LockOwner, range: LockRange } = 14,
     /// As `Make`, but with a separate umask, which is ignored if the parent has a default ACL. Reply: `Made`.
     MakeMasked {
         parent: InodeId,
@@ -499,22 +413,22 @@ pub enum Op {
         /// A new directory is delegated to this session. The session then changes it locally and sends the changes in a
         /// `Batch`, until it returns the delegation.
         delegated: bool,
-    },
+    } = 15,
     /// Reply: `Attr`.
-    SetXattr { inode: InodeId, name: XattrName, value: XattrValue, mode: XattrMode },
+    SetXattr { inode: InodeId, name: XattrName, value: XattrValue, mode: XattrMode } = 16,
     /// Reply: `Attr`.
-    RemoveXattr { inode: InodeId, name: XattrName },
+    RemoveXattr { inode: InodeId, name: XattrName } = 17,
     /// Reserves inode numbers for this session to use in a `Batch`. If the session then has more than
     /// `limits::RESERVE_MAX`, it loses the older ones. Reply: `Reserved`.
-    Reserve { count: u32 },
+    Reserve { count: u32 } = 18,
     /// A batch of the session's changes in its delegated directories, in order, with at most `limits::BATCH_STEPS_MAX`
     /// steps. It is applied atomically. Reply: `Batch`.
-    Batch { steps: Vec<Step> },
+    Batch { steps: Vec<Step> } = 19,
     /// Opens a file at this point in the order of changes, and returns a grant as proof. Reply: `Opened`.
-    Open { inode: InodeId, read: bool, write: bool },
+    Open { inode: InodeId, read: bool, write: bool } = 20,
     /// Returns the delegations of these directories, and ends the journals of these files. It skips those that this
     /// session does not hold. At most `limits::BATCH_STEPS_MAX`. Reply: `Done`.
-    Undelegate { inodes: Vec<InodeId> },
+    Undelegate { inodes: Vec<InodeId> } = 21,
     /// Makes an open, empty chunk of this session the journal of a file. The session then has exclusive access to the
     /// file until it returns the delegation. Refused with `Exists` while the file has another journal. Reply: `Attr`.
     ///
@@ -525,44 +439,45 @@ pub enum Op {
         /// A write grant of this session.
         grant: Grant,
         chunk: ChunkId,
-    },
+    } = 22,
     /// Stands for elided changes: names that were created and removed in a delegated directory before the client sent
     /// them. It gives the number of entries that were created, and the number of changes to the directory. As a step,
     /// it consumes the reserved inode numbers up to that of the step. Reply: `Done`.
-    Elided { directory: InodeId, entries: u32, changes: u32 },
+    Elided { directory: InodeId, entries: u32, changes: u32 } = 23,
     /// As `Commit`, and records content hashes. `hashes[i]` belongs to `files[i]`, and is ignored unless the file has the
     /// version and size that it states. At most `limits::COMMIT_SUBTREES_MAX` subtrees. Reply: `Committed`.
-    CommitHashed { chunks: Vec<ChunkCommit>, files: Vec<FileCommit>, hashes: Vec<Option<FileHashes>> },
+    CommitHashed { chunks: Vec<ChunkCommit>, files: Vec<FileCommit>, hashes: Vec<Option<FileHashes>> } = 24,
     /// As `Lock`, and also returns a new fencing token. Reply: `Fenced`.
-    LockFenced { inode: InodeId, claim: LockClaim },
+    LockFenced { inode: InodeId, claim: LockClaim } = 25,
     /// Creates and opens a file without a name, which the session holds. It inherits from `directory` as an entry would.
     /// Reply: `Made`.
-    MakeNameless { directory: InodeId, new: NewFile },
+    MakeNameless { directory: InodeId, new: NewFile } = 26,
     /// Sets extended attributes on a nameless file that the session holds, and gives it a name. Reply: `Attr`.
-    Publish { inode: InodeId, parent: InodeId, name: Name, condition: Condition, xattrs: Vec<(XattrName, XattrValue)> },
+    Publish { inode: InodeId, parent: InodeId, name: Name, condition: Condition, xattrs: Vec<(XattrName, XattrValue)> } =
+        27,
     /// As `Unlink`, under a condition. Reply: `Removed`.
-    UnlinkIf { parent: InodeId, name: Name, condition: Condition, skip_trash: bool },
+    UnlinkIf { parent: InodeId, name: Name, condition: Condition, skip_trash: bool } = 28,
     /// Appends the files with these names to `inode`, and removes the names. Reply: `Attr`.
-    Concat { inode: InodeId, sources: Vec<(InodeId, Name)> },
+    Concat { inode: InodeId, sources: Vec<(InodeId, Name)> } = 29,
     /// Detaches the directory `inode` from its name. The leader then removes everything in it. Reply: `Done`.
-    RemoveTree { parent: InodeId, name: Name, inode: InodeId, skip_trash: bool },
+    RemoveTree { parent: InodeId, name: Name, inode: InodeId, skip_trash: bool } = 30,
     /// Creates an empty file with a write lease. `replace` first removes a file of that name. Reply: `Leased`.
-    MakeLeased { parent: InodeId, name: Name, new: NewFile, replace: bool, holder: String },
+    MakeLeased { parent: InodeId, name: Name, new: NewFile, replace: bool, holder: String } = 31,
     /// The reply depends on the change.
-    Lease { inode: InodeId, change: LeaseChange },
+    Lease { inode: InodeId, change: LeaseChange } = 32,
     /// Renews every write lease of the holder. Reply: `Done`.
-    RenewLeases { holder: String },
+    RenewLeases { holder: String } = 33,
     /// Delegates an existing directory to this session, which then changes it locally. Refused with `NotSupported`
     /// while the setting `directory-delegations` is off, and with `NotPermitted` if the directory is not available.
     /// Reply: `Delegated` or `DelegatedWithXattrs`.
-    Delegate(Box<DelegationRequest>),
+    Delegate(Box<DelegationRequest>) = 34,
     /// Returns the delegations of these files, at most `limits::DELEGATED_MAX`. Unlike `Undelegate`, it leaves their journals
     /// alone. Reply: `Done`.
-    Return { inodes: Vec<InodeId> },
+    Return { inodes: Vec<InodeId> } = 35,
     /// Commits and returns the session's earlier files, then creates a file exclusively, opens it for writing and delegates
     /// it to the session. All of it or nothing. Refused with `NotSupported` while the setting `directory-delegations` is
     /// off, and with `Delegated` instead of waiting for a recall. Reply: `MadeDelegated`.
-    MakeDelegated { parent: InodeId, name: Name, new: NewFile, read: bool, earlier: Box<EarlierFiles> },
+    MakeDelegated { parent: InodeId, name: Name, new: NewFile, read: bool, earlier: Box<EarlierFiles> } = 36,
     /// As `Publish`, but refused with `Exists` if it would replace a file with other permissions than `expected`.
     PublishOver {
         inode: InodeId,
@@ -571,7 +486,7 @@ pub enum Op {
         condition: Condition,
         xattrs: Vec<(XattrName, XattrValue)>,
         expected: Box<FilePermissions>,
-    },
+    } = 37,
 }
 
 /// A change that a session has made in a delegated directory, and has already acknowledged to the application.
@@ -720,119 +635,121 @@ pub struct FileCommit {
 }
 
 /// The reply to a mutation. The replicated state keeps it until the client acknowledges it.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OpReply {
-    Done,
-    Attr(Attr),
+    Done = 0,
+    Attr(Attr) = 1,
     Made {
         attr: Attr,
         created: bool,
         grant: Option<Grant>,
-    },
+    } = 2,
     Removed {
         /// The inode that lost a name, if any, with its attributes afterwards.
         inode: Option<Attr>,
-    },
-    Chunks(Vec<ChunkLocation>),
+    } = 3,
+    Chunks(Vec<ChunkLocation>) = 4,
     /// The files' attributes after the commit, in the order of the request.
     Committed {
         files: Vec<Attr>,
-    },
+    } = 5,
     /// The first `done_bytes` of the range are done. The client must request the rest again.
     Ranged {
         attr: Attr,
         done_bytes: u64,
-    },
+    } = 6,
     /// The first of the reserved numbers, which are consecutive.
     Reserved {
         first: InodeId,
-    },
+    } = 7,
     Opened {
         grant: Grant,
-    },
+    } = 8,
     /// A grant for each file that the batch opened, in order.
     Batch {
         grants: Vec<Grant>,
-    },
+    } = 9,
     /// The reply to a sequence whose last step is a `Commit`: `Batch` and `Committed` in one.
     BatchCommitted {
         grants: Vec<Grant>,
         files: Vec<Attr>,
-    },
+    } = 10,
     /// The lock is granted. The token is higher than every earlier token of the cluster.
     Fenced {
         token: u64,
-    },
+    } = 11,
     /// The write lease is granted.
     Leased {
         attr: Attr,
         epoch: u64,
-    },
-    Delegated(Box<Delegation>),
+    } = 12,
+    Delegated(Box<Delegation>) = 13,
     /// The new file, and the earlier files as in `Committed`.
     MadeDelegated {
         attr: Attr,
         grant: Grant,
         files: Vec<Attr>,
-    },
+    } = 14,
     /// The last field lists the newly delegated directories that have a quota or a policy of their own. Those with a
     /// locked file below them follow after the number 0.
-    DelegatedWithXattrs(Box<Delegation>, DelegatedXattrs, Vec<InodeId>),
+    DelegatedWithXattrs(Box<Delegation>, DelegatedXattrs, Vec<InodeId>) = 15,
 }
 
 /// A linearizable read.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Query {
     /// Answer: `Attr`.
-    Lookup { parent: InodeId, name: Name },
+    Lookup { parent: InodeId, name: Name } = 0,
     /// Answer: `Attr`.
-    GetAttr { inode: InodeId },
+    GetAttr { inode: InodeId } = 1,
     /// Answer: `Target`.
-    ReadLink { inode: InodeId },
+    ReadLink { inode: InodeId } = 2,
     /// Answer: `Page`. `after` is the cookie of the last entry seen, 0 to start.
-    ReadDir { inode: InodeId, after: u64, limit: u32, attrs: bool },
+    ReadDir { inode: InodeId, after: u64, limit: u32, attrs: bool } = 3,
     /// Checks permission, answers `Opened`.
-    Open { inode: InodeId, read: bool, write: bool },
+    Open { inode: InodeId, read: bool, write: bool } = 4,
     /// Answer: `Map`: the extents that overlap the range, with where their chunks are.
-    Locate { inode: InodeId, grant: Grant, offset: u64, len: u64 },
+    Locate { inode: InodeId, grant: Grant, offset: u64, len: u64 } = 5,
     /// Fresh locations and capabilities of chunks whose capability expired or whose replicas moved, or
     /// whose append capability must be renewed. Answer: `Chunks`.
-    LocateChunks { inode: InodeId, grant: Grant, chunks: Vec<ChunkId> },
+    LocateChunks { inode: InodeId, grant: Grant, chunks: Vec<ChunkId> } = 6,
     /// Answer: `StatFs`.
-    StatFs,
+    StatFs = 7,
     /// Whether the caller may access with these bits (4 read, 2 write, 1 execute). Answer: `Attr`.
-    Access { inode: InodeId, mask: u8 },
+    Access { inode: InodeId, mask: u8 } = 8,
     /// Looks for a lock that conflicts with the claim. Answer: `Lock`.
-    TestLock { inode: InodeId, claim: LockClaim },
+    TestLock { inode: InodeId, claim: LockClaim } = 9,
     /// Answer: `Xattr`.
-    GetXattr { inode: InodeId, name: XattrName },
+    GetXattr { inode: InodeId, name: XattrName } = 10,
     /// The attribute names that the caller may see. Answer: `XattrNames`.
-    ListXattrs { inode: InodeId },
+    ListXattrs { inode: InodeId } = 11,
     /// As `Open` for reading. It also opens those of `others` that are regular files which the caller may read.
     /// `others` has at most `limits::OPEN_AHEAD_MAX` inodes, and all of them count as open until the client sends
     /// `Closed`. Answer: `OpenedAhead`.
-    OpenAhead { inode: InodeId, others: Vec<InodeId> },
+    OpenAhead { inode: InodeId, others: Vec<InodeId> } = 12,
     /// The recorded content hashes of a regular file that the caller may read. Answer: `Hashes`.
-    Hashes { inode: InodeId },
+    Hashes { inode: InodeId } = 13,
     /// Looks up each name in the directory before it, without following symlinks. Answer: `Resolved`.
-    Resolve { start: InodeId, names: Vec<Name>, xattr: Option<XattrName> },
+    Resolve { start: InodeId, names: Vec<Name>, xattr: Option<XattrName> } = 14,
     /// The entries whose names are greater than `after` and begin with `prefix`. Answer: `Names`.
-    ListNames { inode: InodeId, after: Vec<u8>, prefix: Vec<u8>, limit: u32, xattr: Option<XattrName> },
+    ListNames { inode: InodeId, after: Vec<u8>, prefix: Vec<u8>, limit: u32, xattr: Option<XattrName> } = 15,
     /// Counts a bounded part of the tree `inode`: from its top if `rest` is empty. `removal` also checks that the caller
     /// may remove each entry. Answer: `Summary`.
-    Summarize { inode: InodeId, rest: Vec<Unvisited>, removal: bool },
+    Summarize { inode: InodeId, rest: Vec<Unvisited>, removal: bool } = 16,
     /// The progress of a `RemoveTree`. Answer: `Removing`.
-    Removing { top: InodeId },
+    Removing { top: InodeId } = 17,
     /// Answer: `Lease`.
-    Lease { inode: InodeId },
+    Lease { inode: InodeId } = 18,
     /// The datanodes that store a range of a file that the caller may read. Answer: `Locations`.
-    Locations { inode: InodeId, offset: u64, len: u64 },
+    Locations { inode: InodeId, offset: u64, len: u64 } = 19,
     /// How much the client may buffer for this file or directory. Recalls no delegation. Answer: `Allowance`.
-    Allowance { inode: InodeId },
+    Allowance { inode: InodeId } = 20,
     /// The quotas and the policy that apply to an inode. Recalls no delegation. Answer: `EffectivePolicy`.
-    EffectivePolicy { inode: InodeId },
+    EffectivePolicy { inode: InodeId } = 21,
     /// A bounded part of the tree `inode`, in the order of whole paths. Answer: `Keys`.
-    ListKeys { inode: InodeId, listing: Box<KeyListing> },
+    ListKeys { inode: InodeId, listing: Box<KeyListing> } = 22,
 }
 
 impl Query {
@@ -865,46 +782,47 @@ impl Query {
     }
 }
 
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Answer {
-    Attr(Attr),
-    Target(Vec<u8>),
-    Page(DirPage),
-    Opened(OpenedFile),
-    Map(FileMap),
-    Chunks(Vec<ChunkLocation>),
-    StatFs(StatFs),
+    Attr(Attr) = 0,
+    Target(Vec<u8>) = 1,
+    Page(DirPage) = 2,
+    Opened(OpenedFile) = 3,
+    Map(FileMap) = 4,
+    Chunks(Vec<ChunkLocation>) = 5,
+    StatFs(StatFs) = 6,
     /// The first conflicting lock in the order of ranges, with its session.
-    Lock(Option<(SessionId, LockClaim)>),
-    Xattr(XattrValue),
+    Lock(Option<(SessionId, LockClaim)>) = 7,
+    Xattr(XattrValue) = 8,
     /// In order.
-    XattrNames(Vec<XattrName>),
+    XattrNames(Vec<XattrName>) = 9,
     OpenedAhead {
         opened: OpenedFile,
         others: Vec<OpenedFile>,
-    },
-    Hashes(FileHashes),
+    } = 10,
+    Hashes(FileHashes) = 11,
     Resolved {
         resolved: Resolved,
         /// The caller may not search the last directory that was reached.
         denied: bool,
-    },
-    Names(NamePage),
-    Summary(SummaryPart),
+    } = 12,
+    Names(NamePage) = 13,
+    Summary(SummaryPart) = 14,
     /// The number of entries removed so far; `None` when the tree is gone.
-    Removing(Option<u64>),
+    Removing(Option<u64>) = 15,
     Lease {
         attr: Attr,
         lease: Option<Lease>,
-    },
+    } = 16,
     Locations {
         ranges: Vec<RangeLocation>,
         /// The offset at which to continue, if the answer is incomplete.
         next: Option<u64>,
-    },
-    Allowance(Allowance),
-    EffectivePolicy(EffectivePolicy),
-    Keys(KeyPage),
+    } = 17,
+    Allowance(Allowance) = 18,
+    EffectivePolicy(EffectivePolicy) = 19,
+    Keys(KeyPage) = 20,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::msg::junctions::JunctionId;
+use crate::tags::tagged;
 use crate::{InodeId, Name, NodeId, SessionId, SnapshotId};
 
 /// The inodes in one `MigrationRequest::Examine`, and the directories in one `RecordCopies` or `FindCopies`.
@@ -12,36 +13,37 @@ pub const EXAMINED_MAX: usize = 1024;
 pub const MOUNTS_MAX: usize = 256;
 
 /// Each request can be repeated. The reply is `Done` unless another is named.
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, Debug)]
 pub enum MigrationRequest {
     /// From a mount that does not begin at the cluster's root.
-    DeclareRoot { session: SessionId, root: InodeId },
+    DeclareRoot { session: SessionId, root: InodeId } = 0,
     /// From a mount whose top may have moved. Reply: `Copy`.
-    FindCopy(InodeId),
+    FindCopy(InodeId) = 1,
     /// To any group. Reply: `Survey`.
-    Survey(InodeId),
+    Survey(InodeId) = 2,
     /// Checks inodes of the tree that may be tied to something outside it. Reply: `Obstacles`.
-    Examine { top: InodeId, inodes: Vec<InodeId> },
+    Examine { top: InodeId, inodes: Vec<InodeId> } = 3,
     /// To the new group: replaces a directory's settings by those of a [`Binding`]. Empty ones clear them.
-    Configure { directory: InodeId, settings: Vec<u8>, only_policy: bool },
+    Configure { directory: InodeId, settings: Vec<u8>, only_policy: bool } = 4,
     /// Delays new writers.
-    Pause(InodeId),
+    Pause(InodeId) = 5,
     /// Delays all changes, or fails with `WouldBlock` while the tree has a writer.
-    Seal(InodeId),
+    Seal(InodeId) = 6,
     /// Ends a pause.
-    Resume(InodeId),
+    Resume(InodeId) = 7,
     /// Fails with `WouldBlock` if the copy may be outdated.
-    Switch(Switch),
+    Switch(Switch) = 8,
     /// From any client: its next `OPENS_PAGE_MAX` files, in order, that may be open for writing. Reply: `Writers`.
-    ListWriters { session: SessionId, after: Option<InodeId> },
+    ListWriters { session: SessionId, after: Option<InodeId> } = 9,
     /// From any client: these files of that list are open only for reading, and have no buffered changes.
-    ReportReaders { session: SessionId, version: WritersVersion, inodes: Vec<InodeId> },
+    ReportReaders { session: SessionId, version: WritersVersion, inodes: Vec<InodeId> } = 10,
     /// After the switch of `top`: directories of the old tree, each with its copy.
-    RecordCopies { top: InodeId, pairs: Vec<(InodeId, InodeId)> },
+    RecordCopies { top: InodeId, pairs: Vec<(InodeId, InodeId)> } = 11,
     /// From any client: the copies of those directories that have moved. Reply: `Copies`.
-    FindCopies(Vec<InodeId>),
+    FindCopies(Vec<InodeId>) = 12,
     /// The mounts that seem to use a tree. Reply: `Mounts`.
-    ListMounts(InodeId),
+    ListMounts(InodeId) = 13,
 }
 
 /// A directory of a moved tree.
@@ -71,15 +73,16 @@ pub struct Switch {
     pub bindings: Vec<(Binding, InodeId)>,
 }
 
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, Debug)]
 pub enum MigrationReply {
-    Done,
-    Survey(Survey),
-    Obstacles(Vec<String>),
-    Copy(Option<InodeId>),
-    Writers { version: WritersVersion, inodes: Vec<InodeId> },
-    Copies(Vec<MovedDirectory>),
-    Mounts(Vec<String>),
+    Done = 0,
+    Survey(Survey) = 1,
+    Obstacles(Vec<String>) = 2,
+    Copy(Option<InodeId>) = 3,
+    Writers { version: WritersVersion, inodes: Vec<InodeId> } = 4,
+    Copies(Vec<MovedDirectory>) = 5,
+    Mounts(Vec<String>) = 6,
 }
 
 /// What the leader has tied to a tree.

@@ -16,11 +16,13 @@ use crate::msg::activity::DatanodeReport;
 use crate::msg::meta::ReplicaAt;
 use crate::msg::placement::VolumeLabel;
 use crate::msg::stripes::StripeTicket;
+use crate::tags::tagged;
 
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, Debug)]
 pub enum NodeRequest {
     /// Every `heartbeat_interval_ms` (1 s). Answer: `Heartbeat`.
-    Heartbeat(Box<Heartbeat>),
+    Heartbeat(Box<Heartbeat>) = 0,
     /// The replicas of one shard of the chunk-id space, by id, in pages. Answer: `Done`.
     ShardReport {
         shard: u16,
@@ -30,20 +32,21 @@ pub enum NodeRequest {
         page: u32,
         last: bool,
         replicas: Vec<ReplicaReport>,
-    },
+    } = 1,
     /// A long poll that the leader answers when it has orders that should not wait for the next heartbeat. The datanode
     /// then sends a heartbeat to fetch them. Answer: `Done`, which also comes after ten seconds without orders.
-    AwaitOrders,
+    AwaitOrders = 2,
     /// After a heartbeat if it has changed, and otherwise after every tenth. Answer: `Done`.
-    Report(DatanodeReport),
+    Report(DatanodeReport) = 3,
     /// All volumes that have a storage class. Sent to each new leader, and after a change. Answer: `Done`.
-    Classes(Vec<VolumeLabel>),
+    Classes(Vec<VolumeLabel>) = 4,
 }
 
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, Debug)]
 pub enum NodeReply {
-    Done,
-    Heartbeat(Box<HeartbeatReply>),
+    Done = 0,
+    Heartbeat(Box<HeartbeatReply>) = 1,
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize, Debug)]
@@ -144,12 +147,13 @@ pub struct HeartbeatReply {
 
 /// An order to a datanode. Each carries an epoch that is committed in the log, and a replica with a higher epoch
 /// ignores it. Orders are idempotent.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Order {
     /// Truncate the replica at `len`, adopt the epoch, and accept no more appends.
-    Seal { chunk: ChunkId, epoch: Epoch, len: u32 },
+    Seal { chunk: ChunkId, epoch: Epoch, len: u32 } = 0,
     /// Move the replica to the trash if its epoch is at most this one.
-    Delete { chunk: ChunkId, epoch: Epoch },
+    Delete { chunk: ChunkId, epoch: Epoch } = 1,
     /// Fetch a sealed chunk, verify every frame, sync it, and report that in `outcomes`.
     Copy {
         chunk: ChunkId,
@@ -158,27 +162,27 @@ pub enum Order {
         /// The sources, in the order in which to try them.
         sources: Vec<ReplicaAt>,
         capability: Capability,
-    },
+    } = 2,
     /// Verify the whole replica, and report the result.
-    Verify { chunk: ChunkId, epoch: Epoch, len: u32 },
+    Verify { chunk: ChunkId, epoch: Epoch, len: u32 } = 3,
     /// End the append stream of this open replica, if it has one. Its writer then seals the chunk and continues in
     /// another.
-    EndAppends { chunk: ChunkId, epoch: Epoch },
+    EndAppends { chunk: ChunkId, epoch: Epoch } = 4,
     /// Verify now every sealed replica that has not been verified since this order arrived. `wish` identifies the
     /// administrator's request, so that a repeated order does not restart the scrub.
-    Scrub { wish: u64 },
+    Scrub { wish: u64 } = 5,
     /// Build a sealed replica with this epoch by concatenating `pieces` of other chunks. Verify every source frame,
     /// sync the replica, and report that in `outcomes`. At most `limits::COMPACTION_PIECES_MAX` pieces.
-    Compact { chunk: ChunkId, epoch: Epoch, pieces: Vec<Piece>, sources: Vec<CompactionSource> },
+    Compact { chunk: ChunkId, epoch: Epoch, pieces: Vec<Piece>, sources: Vec<CompactionSource> } = 6,
     /// The writer of this journal is gone. Accept no more appends, and report the records whose file version is at
     /// least `version`.
-    EndJournal { chunk: ChunkId, epoch: Epoch, version: u64 },
+    EndJournal { chunk: ChunkId, epoch: Epoch, version: u64 } = 7,
     /// Compute this parity chunk from the stripe's data chunks and sync it. Outcome: `Encoded`.
-    Encode { chunk: ChunkId, epoch: Epoch, stripe: StripeTicket },
+    Encode { chunk: ChunkId, epoch: Epoch, stripe: StripeTicket } = 8,
     /// Read all members from sealed replicas and verify the parity by decoding. Outcome: `StripeChecked`.
-    CheckStripe { id: ChunkId, stripe: StripeTicket },
+    CheckStripe { id: ChunkId, stripe: StripeTicket } = 9,
     /// As `Copy`, but decode the chunk from the other members. Its bytes must have this `hash`.
-    Rebuild { chunk: ChunkId, epoch: Epoch, stripe: StripeTicket, hash: u64 },
+    Rebuild { chunk: ChunkId, epoch: Epoch, stripe: StripeTicket, hash: u64 } = 10,
     /// As `Copy`, to a volume of this class if one has free space, and otherwise to any.
     CopyToClass {
         chunk: ChunkId,
@@ -187,9 +191,9 @@ pub enum Order {
         sources: Vec<ReplicaAt>,
         capability: Capability,
         class: Class,
-    },
+    } = 11,
     /// Move the sealed replica to a volume of this class unless it is on one, and answer with `Outcome::Class`.
-    MoveToClass { chunk: ChunkId, epoch: Epoch, class: Class },
+    MoveToClass { chunk: ChunkId, epoch: Epoch, class: Class } = 12,
 }
 
 /// A range of a source chunk that a compaction copies into a new chunk.
@@ -213,43 +217,44 @@ pub struct CompactionSource {
     pub capability: Capability,
 }
 
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
     /// A copy is complete, verified and synced here.
     Copied {
         chunk: ChunkId,
         epoch: Epoch,
         len: u32,
-    },
+    } = 0,
     /// A copy could not be made; `bad_sources` served wrong or no bytes.
     CopyFailed {
         chunk: ChunkId,
         epoch: Epoch,
         reason: String,
         bad_sources: Vec<NodeId>,
-    },
+    } = 1,
     /// This node's own replica is missing or damaged.
     Bad {
         chunk: ChunkId,
         epoch: Epoch,
         reason: String,
-    },
+    } = 2,
     /// Every frame was read and matched.
     Verified {
         chunk: ChunkId,
         epoch: Epoch,
         len: u32,
-    },
+    } = 3,
     Deleted {
         chunk: ChunkId,
         epoch: Epoch,
-    },
+    } = 4,
     /// The replica is intact, but its volume is draining and no other volume of this datanode has space. The leader
     /// should copy it to another datanode.
     Unwanted {
         chunk: ChunkId,
         epoch: Epoch,
-    },
+    } = 5,
     /// The replica is shorter than the length in the order with this epoch. Its bytes were just read from the disk and
     /// are intact. They end at a frame boundary, and nothing readable follows them.
     Short {
@@ -257,7 +262,7 @@ pub enum Outcome {
         epoch: Epoch,
         /// The replica's length.
         len: u32,
-    },
+    } = 6,
     /// The replica that a compaction has built is complete, verified and synced here.
     Compacted {
         chunk: ChunkId,
@@ -265,12 +270,12 @@ pub enum Outcome {
         /// The first eight bytes of the BLAKE3 hash of all its bytes, in little-endian order. Every datanode must
         /// report the same value.
         hash: u64,
-    },
+    } = 7,
     CompactionFailed {
         chunk: ChunkId,
         epoch: Epoch,
         reason: String,
-    },
+    } = 8,
     /// The journal's replica accepts no more appends. It has these records, in order, and they and their data are
     /// synced.
     JournalEnded {
@@ -280,30 +285,30 @@ pub enum Outcome {
         records: Vec<FoundRecord>,
         /// Why the list may be incomplete.
         fault: Option<String>,
-    },
+    } = 9,
     /// The parity chunk is complete and synced here, unless there is a `fault`.
     Encoded {
         chunk: ChunkId,
         fault: Option<String>,
-    },
+    } = 10,
     /// The parity decodes to the data, unless there is a `fault`. `hashes` has one for each member, as in `Compacted`.
     StripeChecked {
         stripe: ChunkId,
         hashes: Vec<u64>,
         fault: Option<String>,
-    },
+    } = 11,
     /// The replica on `node` was damaged or missing when this datanode read it for a stripe.
     Suspected {
         chunk: ChunkId,
         epoch: Epoch,
         node: NodeId,
-    },
+    } = 12,
     /// The replica is on a volume of this class, or else no such volume has space for it.
     Class {
         chunk: ChunkId,
         class: Class,
         placed: bool,
-    },
+    } = 13,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::policy::{Allowance, Quota};
 use crate::InodeId;
 use crate::attr::mode_bits::SET_GID;
+use crate::tags::tagged;
 
 /// A limit with this value exempts an owner from the default.
 pub const UNLIMITED: u64 = u64::MAX;
@@ -73,24 +74,26 @@ pub enum OwnerChange {
     StopCounting,
 }
 
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, Debug)]
 pub enum OwnerRequest {
     /// Only for administrators. Reply: `Done`.
-    Change { directory: InodeId, change: OwnerChange },
+    Change { directory: InodeId, change: OwnerChange } = 0,
     /// `Query::Allowance`, with the limits of these owners, or else of the inode's. Reply: `Allowance`.
-    Allowance { inode: InodeId, ownership: Option<Ownership> },
+    Allowance { inode: InodeId, ownership: Option<Ownership> } = 1,
     /// A page of all owners for an administrator, and otherwise the caller's user and groups. Reply: `Report`.
-    Report { inode: InodeId, from: Owner },
+    Report { inode: InodeId, from: Owner } = 2,
     /// The user and the group of a file that the caller would create in this directory. Reply: `Report`.
-    OfCaller { inode: InodeId },
+    OfCaller { inode: InodeId } = 3,
 }
 
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, Debug)]
 pub enum OwnerReply {
-    Done,
-    Allowance(OwnerAllowance),
+    Done = 0,
+    Allowance(OwnerAllowance) = 1,
     /// `None` if no directory at or above the inode counts by owner.
-    Report(Option<OwnerReport>),
+    Report(Option<OwnerReport>) = 2,
 }
 
 /// A limit on bytes: that of a directory, or that of an owner in it.

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::class::Class;
 use crate::ids::{ChunkId, NodeId};
 use crate::placement::Rule;
+use crate::tags::tagged;
 
 /// The most chunks in one `PlacementRequest::Chunks`.
 pub const EXPLAINED_MAX: usize = 1024;
@@ -18,25 +19,27 @@ pub struct VolumeLabel {
     pub writable: bool,
 }
 
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PlacementRequest {
     /// Answer: `Classes`.
-    Classes,
+    Classes = 0,
     /// The labelled volumes of the datanodes from this ID on. Answer: `Labels`.
-    Labels { from: NodeId },
+    Labels { from: NodeId } = 1,
     /// Why these chunks are where they are. Answer: `Chunks`, without those that do not exist.
-    Chunks(Vec<ChunkId>),
+    Chunks(Vec<ChunkId>) = 2,
 }
 
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PlacementReply {
-    Classes(Vec<ClassStatus>),
+    Classes(Vec<ClassStatus>) = 0,
     /// `next` is `None` on the last page.
     Labels {
         nodes: Vec<(NodeId, Vec<VolumeLabel>)>,
         next: Option<NodeId>,
-    },
-    Chunks(Vec<ChunkPlacement>),
+    } = 1,
+    Chunks(Vec<ChunkPlacement>) = 2,
 }
 
 /// A class that a volume has or that a chunk belongs on.

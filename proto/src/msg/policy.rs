@@ -6,6 +6,7 @@ use crate::class::Class;
 use crate::erasure::Scheme;
 use crate::ids::InodeId;
 use crate::limits::{REPLICATION_MAX, RESERVE_MAX};
+use crate::tags::tagged;
 
 /// The most data that a client buffers under a quota without asking the leader again. It exceeds the default write buffer,
 /// so that a fast writer never has to drain the buffer.
@@ -176,14 +177,15 @@ pub struct Allowance {
     pub replication: Option<u8>,
 }
 
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum PolicyRequest {
     /// Replaces the directory's quota. Answer: `AdminReply::Done`.
-    SetQuota { directory: InodeId, quota: Quota },
+    SetQuota { directory: InodeId, quota: Quota } = 0,
     /// Replaces the directory's own policy. Answer: `AdminReply::Done`.
-    SetPolicy { directory: InodeId, policy: Policy },
+    SetPolicy { directory: InodeId, policy: Policy } = 1,
     /// Lists governed directories from this inode number on. Answer: `AdminReply::QuotaDomain`.
-    List { from: InodeId },
+    List { from: InodeId } = 2,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]

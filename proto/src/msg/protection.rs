@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::msg::gateway::FilePermissions;
 use crate::msg::history::{Retention, present};
+use crate::tags::tagged;
 use crate::{Attr, InodeId, Name, SnapshotId, Timestamp, XattrName, XattrValue, codec};
 
 /// The hold that a mirror puts on the base of its next pass.
@@ -18,25 +19,26 @@ pub const FILES_MAX: usize = 256;
 /// A directory and one of its snapshots. Scheduled snapshots of different directories can share a number.
 pub type SnapshotRef = (InodeId, SnapshotId);
 
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, Debug)]
 pub enum ProtectionRequest {
     /// Reply: `Done`.
-    Change(ProtectionChange),
+    Change(ProtectionChange) = 0,
     /// The snapshots with a lock or a hold that the caller can reach. Reply: `Snapshots`.
-    Snapshots { from: SnapshotRef },
+    Snapshots { from: SnapshotRef } = 1,
     /// The lock periods of the schedules that the caller can reach. Reply: `Schedules`.
-    Schedules,
+    Schedules = 2,
     /// Which of these files are locked or held, and which of these directories have such a file below them. Reply: `Files`.
-    Files(Vec<InodeId>),
+    Files(Vec<InodeId>) = 3,
     /// The directories above this one that some user may not search, also outside the key's subtree. Only root may ask.
     /// Reply: `ClosedParents`.
-    ClosedParents(InodeId),
+    ClosedParents(InodeId) = 4,
     /// What the leader has recorded about the times of these S3 objects. Unless the list is empty, only root may ask, with an
     /// unrestricted key. Reply: `VersionTimes`.
-    VersionTimes(Vec<InodeId>),
+    VersionTimes(Vec<InodeId>) = 5,
     /// The name that `/.hdfs-names` has for this ID, also if that is outside the key's subtree. Only root may ask. Reply:
     /// `HdfsName`.
-    HdfsName(u32),
+    HdfsName(u32) = 6,
 }
 
 /// Each change can be repeated.
@@ -136,23 +138,24 @@ pub struct ScheduleLock {
     pub mode: RetentionMode,
 }
 
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, Debug)]
 pub enum ProtectionReply {
-    Done,
+    Done = 0,
     Snapshots {
         list: Vec<(SnapshotRef, Protection)>,
         next: Option<SnapshotRef>,
-    },
-    Schedules(Vec<(InodeId, ScheduleLock)>),
+    } = 1,
+    Schedules(Vec<(InodeId, ScheduleLock)>) = 2,
     /// `None` if no file of the cluster is protected.
-    Files(Option<Vec<(InodeId, FileProtection)>>),
-    ClosedParents(Vec<FilePermissions>),
+    Files(Option<Vec<(InodeId, FileProtection)>>) = 3,
+    ClosedParents(Vec<FilePermissions>) = 4,
     /// For each inode, its stamp and the second of the last move of a directory between it and its bucket, or 0.
-    VersionTimes(Vec<(Option<VersionStamp>, i64)>),
+    VersionTimes(Vec<(Option<VersionStamp>, i64)>) = 5,
     HdfsName {
         has_registry: bool,
         name: Option<Vec<u8>>,
-    },
+    } = 6,
 }
 
 /// Since when a file has been a version of its key, or a directory has had its name. See CONSISTENCY.md, section 15.11.

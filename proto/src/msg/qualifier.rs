@@ -4,10 +4,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::msg::gateway::FilePermissions;
 use crate::msg::meta::{NewNode, Op, RenameMode};
+use crate::tags::tagged;
 
 /// Turns an operation into a new one, by a condition or an option. The `Op` still says which names and inodes the
 /// operation touches, which a key must be allowed, and what the audit log records.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Qualifier {
     /// For a replacing `Rename` or a publication: the trash keeps the replaced file.
     Replace {
@@ -15,42 +17,42 @@ pub enum Qualifier {
         expected: Option<FilePermissions>,
         /// The trash also keeps a file below its minimum age.
         keeps_young: bool,
-    },
+    } = 0,
     /// For an exclusive `MakeMasked` by root: the new inode belongs to this user.
-    Owner { uid: u32 },
+    Owner { uid: u32 } = 1,
     /// For a publication or an `UnlinkIf` that keeps no S3 version: it fails with `Stale` if the bucket has versioning. The
     /// trash keeps a replaced file as it keeps a removed one.
-    Unversioned { bucket: crate::InodeId },
+    Unversioned { bucket: crate::InodeId } = 2,
     /// For the `RemoveXattr` of a file's S3 ACL: it does nothing unless the file has another ACL than `source`, which is in
     /// a snapshot. The caller need only own the file or have permission to write to it.
-    Unshare { source: crate::InodeId },
+    Unshare { source: crate::InodeId } = 3,
     /// For a `Batch`, which may then have commits anywhere: `chunk` is the session's journal, and the steps include its
     /// records before the number `next`.
-    Journaled { chunk: crate::ChunkId, next: u64 },
+    Journaled { chunk: crate::ChunkId, next: u64 } = 4,
     /// For an empty `Release`: the session takes over all locks of another session of its key, and its nameless
     /// files when that session ends.
-    InheritLocks { from: crate::SessionId },
+    InheritLocks { from: crate::SessionId } = 5,
     /// For a `BeginJournal`: it fails with `NotPermitted` unless the session writes under the file's lease.
-    Leased,
+    Leased = 6,
     /// For a publication: the same command publishes and protects the object's copy, or does neither.
-    LockedCopy(Box<super::protection::LockedCopy>),
+    LockedCopy(Box<super::protection::LockedCopy>) = 7,
     /// For a publication, a `Rename` or an `UnlinkIf`: the same command removes this lockable S3 version, or does neither.
     /// With `bypass`, a governance lock does not prevent that.
-    DeleteVersion { file: crate::InodeId, bypass: bool },
+    DeleteVersion { file: crate::InodeId, bypass: bool } = 8,
     /// For an empty `SetAttr` of a directory by root: the session's mirror must not undo other clients' changes of
     /// attributes below it. See `client/MIRROR.md`, section 3.8.
-    TrackConflicts(Tracking),
+    TrackConflicts(Tracking) = 9,
     /// For a `Lock`: it fails with `NoLocks` unless `from`, an expired session of the same key, had locks on the file, and
     /// no other session has taken a conflicting one since.
-    Reclaim { from: crate::SessionId },
+    Reclaim { from: crate::SessionId } = 10,
     /// For a `MakeMasked`: the new inode gets this number, if `from`, an expired session of the same key, had reserved it and
     /// has not used it.
-    Numbered { from: crate::SessionId, inode: crate::InodeId },
+    Numbered { from: crate::SessionId, inode: crate::InodeId } = 11,
     /// For the exclusive `MakeMasked` of a directory: the same command creates the path `below` in it, and gives each new
     /// directory the `user` attribute `name`.
-    Marked { below: Vec<crate::Name>, name: crate::XattrName, value: crate::XattrValue },
+    Marked { below: Vec<crate::Name>, name: crate::XattrName, value: crate::XattrValue } = 12,
     /// For an `Rmdir`: it fails with `NotEmpty` if the directory's attribute `name` begins with `prefix`.
-    UnlessMarked { name: crate::XattrName, prefix: crate::XattrValue },
+    UnlessMarked { name: crate::XattrName, prefix: crate::XattrValue } = 13,
 }
 
 /// The directories that one [`Qualifier::Marked`] creates.

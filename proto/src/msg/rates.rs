@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::NodeId;
 use crate::msg::activity::Load;
+use crate::tags::tagged;
 
 /// Keys and users with a limit. A busy client receives those of the users every second.
 pub const LIMITS_MAX: usize = 1024;
@@ -57,29 +58,31 @@ pub struct LimitChange {
 }
 
 /// Only the leader of metadata group 0 serves these.
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, Debug)]
 pub enum RateRequest {
     /// Reply: `Limits`, after the change.
-    Change(LimitChange),
+    Change(LimitChange) = 0,
     /// Reply: `Limits`.
-    List,
+    List = 1,
     /// The work of each user since the sender's last report. Reply: `Limits`, without those of other keys.
-    Report(Vec<(u32, Load)>),
+    Report(Vec<(u32, Load)>) = 2,
     /// Reply: `Reserved`.
-    Reserve { uid: u32, resource: Resource, amount: u64 },
+    Reserve { uid: u32, resource: Resource, amount: u64 } = 3,
     /// Reply: `Users`.
-    Users,
+    Users = 4,
 }
 
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, Debug)]
 pub enum RateReply {
-    Limits(Limits),
+    Limits(Limits) = 0,
     /// The client may use `amount` after `wait_ms`.
     Reserved {
         amount: u64,
         wait_ms: u64,
-    },
-    Users(Vec<UserActivity>),
+    } = 1,
+    Users(Vec<UserActivity>) = 2,
 }
 
 /// The work of one user with one key, as the clients have reported it.

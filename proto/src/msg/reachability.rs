@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::NodeId;
 use crate::msg::meta::ReplicaAt;
+use crate::tags::tagged;
 
 /// The addresses that a node can have beside its main one.
 pub const OTHER_ADDRESSES_MAX: usize = 7;
@@ -19,31 +20,33 @@ pub const RELAYED_MAX: usize = 256;
 /// Nodes, each with its addresses in other networks.
 pub type OtherAddresses = Vec<(NodeId, Vec<SocketAddr>)>;
 
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, Debug)]
 pub enum PathRequest {
     /// From a datanode to every namenode. Reply: `Assigned`.
-    Report(Box<PathReport>),
+    Report(Box<PathReport>) = 0,
     /// Asks for the other addresses of this datanode, or else of all namenodes. Reply: `Addresses`.
-    Addresses(Option<NodeId>),
+    Addresses(Option<NodeId>) = 1,
     /// A client's attempt to connect to a datanode has just ended. Reply: `Done`.
-    Attempt { node: NodeId, has_failed: bool },
+    Attempt { node: NodeId, has_failed: bool } = 2,
     /// Reply: `Problems`.
-    Problems,
+    Problems = 3,
 }
 
-#[derive(Clone, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, Debug)]
 pub enum PathReply {
-    Done,
+    Done = 0,
     Assigned {
         targets: Vec<ReplicaAt>,
         /// The target that follows the report's `cursor`.
         next: Option<NodeId>,
         /// Those of the namenode itself.
         other_addrs: Vec<SocketAddr>,
-    },
+    } = 1,
     /// A silent datanode is not listed.
-    Addresses(OtherAddresses),
-    Problems(Vec<PathProblem>),
+    Addresses(OtherAddresses) = 2,
+    Problems(Vec<PathProblem>) = 3,
 }
 
 #[derive(Clone, Serialize, Deserialize, Debug)]

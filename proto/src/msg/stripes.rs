@@ -9,6 +9,7 @@ use crate::ids::{ChunkId, Epoch, InodeId, NodeId};
 use crate::limits::CHUNK_MAX;
 use crate::msg::admin::{AdminStatePlan, ChunkInfo};
 use crate::msg::meta::ReplicaAt;
+use crate::tags::tagged;
 
 /// Chunks in one `StripeRequest::OfChunks`. Their stripes stay below `limits::CONTROL_FRAME_MAX`.
 pub const STRIPE_CHUNKS_MAX: usize = 128;
@@ -85,26 +86,28 @@ fn mac(key: &CapabilityKey, layout: &StripeLayout) -> blake3::Hash {
     blake3::Hasher::new_keyed(&key.secret).update(b"stripe layout 1").update(&encoded).finalize()
 }
 
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum StripeRequest {
     /// Answer: `Status`.
-    Status,
+    Status = 0,
     /// The stripes of at most `STRIPE_CHUNKS_MAX` chunks of a file. Answer: `Stripes`.
-    OfChunks { inode: InodeId, chunks: Vec<ChunkId> },
+    OfChunks { inode: InodeId, chunks: Vec<ChunkId> } = 1,
     /// The disk space of at most `STORED_FILES_MAX` files. Answer: `StoredBytes`.
-    StoredBytes { inodes: Vec<InodeId> },
+    StoredBytes { inodes: Vec<InodeId> } = 2,
     /// Writes off the chunks, encoded or not, that are lost with removed datanodes. It first removes the dead datanode
     /// `remove`, whatever that loses. Without one, it also writes off damaged chunks. Answer: `Losses`.
-    AcceptLoss { remove: Option<NodeId> },
+    AcceptLoss { remove: Option<NodeId> } = 3,
 }
 
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum StripeReply {
-    Status(StripeStatus),
-    Stripes(Vec<StripeInfo>),
+    Status(StripeStatus) = 0,
+    Stripes(Vec<StripeInfo>) = 1,
     /// For the first files, and at least one.
-    StoredBytes(Vec<Share>),
-    Losses(Box<AcceptedLoss>),
+    StoredBytes(Vec<Share>) = 2,
+    Losses(Box<AcceptedLoss>) = 3,
 }
 
 /// The result of accepting a loss.

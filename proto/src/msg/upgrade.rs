@@ -4,16 +4,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::ids::NodeId;
 use crate::release::Release;
+use crate::tags::tagged;
 
 /// The most entries in the lists of processes and of versions of an [`UpgradeStatus`].
 pub const UPGRADE_LIST_MAX: usize = 1000;
 
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum UpgradeRequest {
     /// Answered by any namenode from what it knows. Answer: `Upgrade`.
-    Status,
+    Status = 0,
     /// Puts the newest rules in force, unless a process is pending. It may be repeated. Answer: `Done`.
-    Finalize,
+    Finalize = 1,
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::tags::tagged;
+
 /// The most bytes that one session can reserve ahead of its writes.
 pub const RESERVATION_MAX: u64 = 256 << 20;
 
@@ -26,12 +28,13 @@ pub struct SpaceRequest {
     pub replication: u8,
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[tagged]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SpaceReply {
     /// The client may accept this many more bytes, in place of what was left. 0 if the cluster is nearly full.
-    Granted(u64),
+    Granted(u64) = 0,
     /// The leader would refuse a new chunk for lack of space.
-    Full,
+    Full = 1,
 }
 
 /// A mount has lost changes that it had acknowledged.
