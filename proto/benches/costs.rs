@@ -24,7 +24,7 @@ fn bench_codec(criterion: &mut Criterion) {
     });
     let chunks =
         vec![ChunkCommit { chunk: ChunkId(9), epoch: Epoch(1), len: 409_600, replicas: Vec::new(), seal: false }];
-    let op = Op::Commit { chunks, files: files.collect() };
+    let op = Op::Commit { chunks, files: files.collect(), hashes: None };
     let encoded = codec::encode(&op).unwrap();
     let mut group = criterion.benchmark_group("codec, commit of 100 files");
     group.throughput(Throughput::Bytes(encoded.len() as u64));

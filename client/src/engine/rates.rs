@@ -18,7 +18,7 @@ pub(crate) fn operations_of_change(op: &Op) -> u64 {
         Op::Release { .. }
             | Op::AllocateChunks { .. }
             | Op::RecordReads { .. }
-            | Op::CommitHashed { .. }
+            | Op::Commit { hashes: Some(_), .. }
             | Op::RenewLeases { .. }
     );
     (!is_own_work).into()

@@ -761,7 +761,7 @@ impl Namenode {
 fn commits(op: &Op) -> bool {
     match op {
         Op::Batch { steps } => steps.last().is_some_and(|step| commits(&step.op)),
-        op => matches!(op, Op::Commit { .. } | Op::CommitHashed { .. }),
+        op => matches!(op, Op::Commit { .. }),
     }
 }
 
@@ -769,7 +769,7 @@ fn kind_of(op: &Op) -> &'static str {
     match op {
         Op::Make { .. } | Op::MakeMasked { .. } => "make",
         Op::AllocateChunks { .. } => "allocate",
-        Op::Commit { .. } | Op::CommitHashed { .. } => "commit",
+        Op::Commit { .. } => "commit",
         Op::Release { .. } => "release",
         Op::SetAttr { .. } => "set attributes",
         Op::Fallocate { .. } => "fallocate",
@@ -1015,7 +1015,7 @@ fn now() -> Timestamp {
 fn commits_file(op: &Op, inode: InodeId) -> bool {
     match op {
         Op::Batch { steps } => steps.iter().any(|step| commits_file(&step.op, inode)),
-        Op::Commit { files, .. } | Op::CommitHashed { files, .. } => files.iter().any(|file| file.inode == inode),
+        Op::Commit { files, .. } => files.iter().any(|file| file.inode == inode),
         _ => false,
     }
 }

@@ -273,7 +273,7 @@ impl Rig {
     ) -> Result<OpReply, WireError> {
         let files = vec![self.file_commit(inode, extents)];
         let chunks = vec![ChunkCommit { chunk, epoch: Epoch::FIRST, len, replicas: NODES[..3].to_vec(), seal }];
-        self.op(Op::Commit { chunks, files })
+        self.op(Op::Commit { chunks, files, hashes: None })
     }
 
     pub fn file_commit(&self, inode: InodeId, extents: Vec<Extent>) -> FileCommit {

@@ -90,7 +90,7 @@ impl State {
         let mut extents: Vec<_> = pages.map(|nth| scattered(chunk, nth)).collect();
         extents.sort_by_key(|extent| extent.file_offset);
         let files = vec![FileCommit { inode: grant.inode, grant: grant.clone(), extents, mtime: None, append: false }];
-        self.request(number, Op::Commit { chunks, files }, Vec::new())
+        self.request(number, Op::Commit { chunks, files, hashes: None }, Vec::new())
     }
 
     fn done(&mut self, command: Command) -> Reply {

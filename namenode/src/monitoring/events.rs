@@ -74,7 +74,7 @@ pub fn of_mutation(op: &Op) -> &'static Operation {
         Op::Open { .. } => op!("open"),
         Op::Release { .. } => op!("release"),
         Op::AllocateChunks { .. } | Op::BeginJournal { .. } | Op::Reserve { .. } => op!("allocate"),
-        Op::Commit { .. } | Op::CommitHashed { .. } => op!("commit"),
+        Op::Commit { .. } => op!("commit"),
         Op::Fallocate { .. } => op!("fallocate"),
         Op::CloneRange { .. } => op!("clone"),
         Op::Lock { .. } | Op::LockFenced { .. } | Op::Unlock { .. } => op!("lock"),

@@ -83,7 +83,7 @@ impl Pending {
         }
         self.work.loads.push((Effects::of(op).subject, load));
         let files = match op {
-            Op::Commit { files, .. } | Op::CommitHashed { files, .. } => &files[..],
+            Op::Commit { files, .. } => &files[..],
             Op::MakeDelegated { earlier, .. } => &earlier.files[..],
             _ => &[],
         };
@@ -239,7 +239,7 @@ mod tests {
         let steps = vec![
             step(Some(inode), make),
             step(None, Op::Elided { directory: parent, entries: 2, changes: 4 }),
-            step(None, Op::Commit { chunks: Vec::new(), files }),
+            step(None, Op::Commit { chunks: Vec::new(), files, hashes: None }),
         ];
         let (id, op) = (RequestId { session, number: 1 }, Op::Batch { steps });
         MetaRequest::Mutate { id, acked_below: 0, caller: Caller::ROOT, op, cache_stream: None, hadoop: None }

@@ -160,7 +160,7 @@ async fn mutate_recalling(
     holder: NodeId,
     mutation: Mutation,
 ) -> Result<MetaReply, WireError> {
-    if let Op::Commit { files, .. } | Op::CommitHashed { files, .. } = &mutation.op {
+    if let Op::Commit { files, .. } = &mutation.op {
         let (session, bytes) = (mutation.id.session, files.iter().map(|file| file.inode).collect());
         return commit(namenode, holder, mutation, session, bytes).await;
     }

@@ -53,7 +53,7 @@ fn a_large_node_in_maintenance_does_not_stop_the_repair_of_newer_chunks() {
             }
         }
         let files = vec![FileCommit { inode: attr.inode, grant: grant.clone(), extents, mtime: None, append: false }];
-        client.mutate(next_id(), Op::Commit { chunks, files }).unwrap();
+        client.mutate(next_id(), Op::Commit { chunks, files, hashes: None }).unwrap();
         datanodes.iter_mut().for_each(|node| node.beat(0));
     }
 

@@ -244,7 +244,7 @@ pub fn write_file_of(client: &Client<'_>, session: SessionId, datanodes: &mut [D
     let seal = ChunkCommit { chunk: chunk.chunk, epoch: chunk.epoch, len, replicas, seal: true };
     let extent = Extent { file_offset: 0, chunk: chunk.chunk, chunk_offset: 0, len };
     let file = FileCommit { inode: attr.inode, grant, extents: vec![extent], mtime: None, append: false };
-    client.mutate(next_id(), Op::Commit { chunks: vec![seal], files: vec![file] }).unwrap();
+    client.mutate(next_id(), Op::Commit { chunks: vec![seal], files: vec![file], hashes: None }).unwrap();
     File { inode: attr.inode, chunk }
 }
 
@@ -728,7 +728,7 @@ fn a_decommission_goes_on_under_the_next_leader_and_can_be_cancelled() {
         let seal = ChunkCommit { chunk, epoch, len: LEN, replicas, seal: true };
         let extent = Extent { file_offset: 0, chunk, chunk_offset: 0, len: LEN };
         let file = FileCommit { inode: attr.inode, grant, extents: vec![extent], mtime: None, append: false };
-        let commit = Op::Commit { chunks: vec![seal], files: vec![file] };
+        let commit = Op::Commit { chunks: vec![seal], files: vec![file], hashes: None };
         client.mutate(RequestId { session, number: 3 }, commit).unwrap();
         let plan = change_admin_state(&admin, 12, AdminStateChange::Decommission, false).unwrap();
         assert_eq!((plan.chunks, plan.stuck), (1, 1));

@@ -32,7 +32,7 @@ fn the_extents_of_a_file_are_read_in_pages() {
         let chunks = vec![ChunkCommit { chunk: chunk.chunk, epoch: chunk.epoch, len, replicas, seal: false }];
         let files =
             vec![FileCommit { inode, grant: grant.clone(), extents: batch.to_vec(), mtime: None, append: false }];
-        client.mutate(next_id(), Op::Commit { chunks, files }).unwrap();
+        client.mutate(next_id(), Op::Commit { chunks, files, hashes: None }).unwrap();
     }
     let info = group.runtime.block_on(group.dfs(500, Options::default()).file_info(inode)).unwrap();
     assert_eq!((info.extents.len(), info.chunks.len()), (extents.len(), 1));

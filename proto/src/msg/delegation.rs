@@ -12,7 +12,7 @@ use crate::xattr::{XattrName, XattrValue};
 /// What `Op::MakeDelegated` does for the files that the session has closed before it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug, Default)]
 pub struct EarlierFiles {
-    /// These three are as in `Op::CommitHashed`.
+    /// These three are as in `Op::Commit`.
     pub chunks: Vec<ChunkCommit>,
     pub files: Vec<FileCommit>,
     pub hashes: Vec<Option<FileHashes>>,

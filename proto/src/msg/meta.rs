@@ -362,7 +362,14 @@ pub enum Op {
         avoid: Vec<NodeId>,
     } = 7,
     /// Atomically makes appended bytes part of files, and seals chunks. Reply: `Committed`.
-    Commit { chunks: Vec<ChunkCommit>, files: Vec<FileCommit> } = 8,
+    Commit {
+        chunks: Vec<ChunkCommit>,
+        files: Vec<FileCommit>,
+        /// The content hashes to record, with at most `limits::COMMIT_SUBTREES_MAX` subtrees. `hashes[i]` belongs to
+        /// `files[i]`, and is ignored unless the file has the version and size that it states.
+        #[tag(24)]
+        hashes: Option<Vec<Option<FileHashes>>>,
+    } = 8,
     /// Ends the session gracefully. It seals the session's open chunks except journals, and releases everything that
     /// the session held. Reply: `Done`.
     CloseSession = 9,
@@ -444,9 +451,6 @@ pub enum Op {
     /// them. It gives the number of entries that were created, and the number of changes to the directory. As a step,
     /// it consumes the reserved inode numbers up to that of the step. Reply: `Done`.
     Elided { directory: InodeId, entries: u32, changes: u32 } = 23,
-    /// As `Commit`, and records content hashes. `hashes[i]` belongs to `files[i]`, and is ignored unless the file has the
-    /// version and size that it states. At most `limits::COMMIT_SUBTREES_MAX` subtrees. Reply: `Committed`.
-    CommitHashed { chunks: Vec<ChunkCommit>, files: Vec<FileCommit>, hashes: Vec<Option<FileHashes>> } = 24,
     /// As `Lock`, and also returns a new fencing token. Reply: `Fenced`.
     LockFenced { inode: InodeId, claim: LockClaim } = 25,
     /// Creates and opens a file without a name, which the session holds. It inherits from `directory` as an entry would.

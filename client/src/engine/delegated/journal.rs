@@ -256,7 +256,7 @@ impl Journal {
         }
         let chunk = self.writer.chunk_commit(true, false);
         self.writer.handle_committed(chunk.len);
-        let lengthen = Op::CommitHashed { chunks: vec![chunk], files: Vec::new(), hashes: Vec::new() };
+        let lengthen = Op::Commit { chunks: vec![chunk], files: Vec::new(), hashes: Some(Vec::new()) };
         steps.insert(0, client.delegated.state.write().commit_step(lengthen));
 
         let records = stored.len() as u32;

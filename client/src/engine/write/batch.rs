@@ -63,7 +63,7 @@ impl Batch {
         let chunks: Vec<_> = used.chain(only_sealed.map(|(_, writer)| writer.chunk_commit(false, true))).collect();
         self.lens = chunks.iter().map(|commit| (commit.chunk, commit.len)).collect();
         let files = self.entries.iter().map(|entry| entry.commit.clone()).collect();
-        Op::CommitHashed { chunks, files, hashes: hash_entries(&mut self.entries).await }
+        Op::Commit { chunks, files, hashes: Some(hash_entries(&mut self.entries).await) }
     }
 
     /// The namenode has committed the chunks at the lengths in `op`.

@@ -226,7 +226,7 @@ impl Client {
             replicas: chunk.replicas.iter().map(|replica| replica.node).collect(),
             seal: true,
         };
-        let op = Op::Commit { chunks: chunks.into_iter().map(seal).collect(), files: Vec::new() };
+        let op = Op::Commit { chunks: chunks.into_iter().map(seal).collect(), files: Vec::new(), hashes: None };
         tokio::spawn(async move {
             let deadline = client.deadline();
             let given = async {

@@ -94,7 +94,7 @@ impl Client {
         let recorded = async {
             let grant = self.grant(file, true).await?;
             let files = vec![FileCommit { inode: file.inode, grant, extents: Vec::new(), mtime: None, append: false }];
-            let op = Op::CommitHashed { chunks: Vec::new(), files, hashes: vec![Some(hashes)] };
+            let op = Op::Commit { chunks: Vec::new(), files, hashes: Some(vec![Some(hashes)]) };
             self.mutate(&ON_BEHALF_OF_GRANTS, op).await
         };
         if let Err(error) = recorded.await {

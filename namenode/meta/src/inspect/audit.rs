@@ -146,7 +146,7 @@ fn add(acts: &mut Vec<Act>, op: &Op, uid: u32, created: Option<InodeId>) {
         Op::Open { inode, write: true, .. } | Op::Lease { inode, change: LeaseChange::Open { .. } } => {
             acts.push(Act::on_inode(Action::OpenForWriting, Some(uid), *inode))
         }
-        Op::Commit { files, .. } | Op::CommitHashed { files, .. } => {
+        Op::Commit { files, .. } => {
             acts.extend(files.iter().map(|file| Act::on_inode(Action::Write, None, file.inode)));
         }
         Op::Fallocate { inode, .. } | Op::CloneRange { inode, .. } | Op::BeginJournal { inode, .. } => {

@@ -165,9 +165,7 @@ pub fn check_session(view: &dyn View, session: SessionId, holder: NodeId) -> Res
 pub fn check_grants(view: &dyn View, session: SessionId, op: &Op) -> Result<Result<(), WireError>, Fault> {
     let grants: Vec<(&Grant, InodeId, bool)> = match op {
         Op::SetAttr { inode, grant: Some(grant), .. } => vec![(grant, *inode, true)],
-        Op::Commit { files, .. } | Op::CommitHashed { files, .. } => {
-            files.iter().map(|file| (&file.grant, file.inode, true)).collect()
-        }
+        Op::Commit { files, .. } => files.iter().map(|file| (&file.grant, file.inode, true)).collect(),
         Op::MakeDelegated { earlier, .. } => earlier.files.iter().map(|file| (&file.grant, file.inode, true)).collect(),
         Op::Fallocate { inode, grant, .. } | Op::BeginJournal { inode, grant, .. } => vec![(grant, *inode, true)],
         Op::CloneRange { source, source_grant, inode, grant, .. } => {

@@ -105,7 +105,7 @@ fn apply_one(tx: &mut Tx<'_>, stamped: &StampedCommand) -> Result<Outcome, Fault
 }
 
 fn commits_data(op: &Op) -> bool {
-    matches!(op, Op::Commit { .. } | Op::CommitHashed { .. } | Op::MakeDelegated { .. })
+    matches!(op, Op::Commit { .. } | Op::MakeDelegated { .. })
 }
 
 /// Performs a client's request unless it has a stored reply. With `reports_delegations`, a refusal because of a
@@ -229,8 +229,9 @@ pub(crate) fn perform(
         Op::AllocateChunks { count, replication, avoid: _ } => {
             allocate::apply(tx, client, *count, *replication, placement)
         }
-        Op::Commit { chunks, files } => commit::apply(tx, client, chunks, files, &[]),
-        Op::CommitHashed { chunks, files, hashes } => commit::apply(tx, client, chunks, files, hashes),
+        Op::Commit { chunks, files, hashes } => {
+            commit::apply(tx, client, chunks, files, hashes.as_deref().unwrap_or_default())
+        }
         Op::CloseSession => session::close(tx, client.session),
         Op::Fallocate { inode, grant: _, offset, len, zero, keep_size } => {
             fallocate::apply(tx, client, *inode, *offset, *len, *zero, *keep_size)

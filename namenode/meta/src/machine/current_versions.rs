@@ -28,7 +28,7 @@ struct Record {
 /// Precedes every operation except the steps of a sequence, which a mount has acknowledged already.
 pub(crate) fn admit(view: &dyn View, session: SessionId, op: &Op) -> Result<(), Failure> {
     // These store the writes to a file whose open the leader has admitted.
-    if matches!(op, Op::Commit { .. } | Op::CommitHashed { .. } | Op::MakeDelegated { .. } | Op::BeginJournal { .. }) {
+    if matches!(op, Op::Commit { .. } | Op::MakeDelegated { .. } | Op::BeginJournal { .. }) {
         return Ok(());
     }
     for file in locked::written(view, op)? {

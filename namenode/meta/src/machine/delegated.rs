@@ -82,7 +82,7 @@ impl<'a> Touched<'a> {
             Op::RecordReads { reads } => {
                 Touched { inodes: reads.iter().map(|read| read.inode).collect(), ..Touched::default() }
             }
-            Op::Commit { files, .. } | Op::CommitHashed { files, .. } => {
+            Op::Commit { files, .. } => {
                 Touched { bytes: files.iter().map(|file| file.inode).collect(), ..Touched::default() }
             }
             Op::AllocateChunks { .. }

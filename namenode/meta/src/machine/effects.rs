@@ -111,7 +111,7 @@ impl<'a> Effects<'a> {
             Op::SetXattr { inode, .. } => Effects { grows: true, ..changing("set extended attribute", inode) },
             Op::RemoveXattr { inode, .. } => changing("remove extended attribute", inode),
             // No `inode`: the client knows more about its own writes than the leader, and shows that in attributes.
-            Op::Commit { files, .. } | Op::CommitHashed { files, .. } => {
+            Op::Commit { files, .. } => {
                 Effects { subject: files.first().map(|file| file.inode), commits: files, ..named("commit") }
             }
             Op::AllocateChunks { .. } => Effects { grows: true, ..named("allocate chunks") },

@@ -91,7 +91,7 @@ pub(crate) fn record_writers(tx: &mut Tx<'_>, caller: &Caller, op: &Op) {
     }
     tx.author = Some(blame::author_of(caller)).filter(|author| *author != caller.uid);
     let files: Vec<_> = match op {
-        Op::Commit { files, .. } | Op::CommitHashed { files, .. } => files.iter().map(|file| file.inode).collect(),
+        Op::Commit { files, .. } => files.iter().map(|file| file.inode).collect(),
         Op::MakeDelegated { earlier, .. } => earlier.files.iter().map(|file| file.inode).collect(),
         Op::SetAttr { inode, .. } if blame::lists_writers(caller) => vec![*inode],
         _ => Vec::new(),

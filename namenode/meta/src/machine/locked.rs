@@ -23,7 +23,7 @@ use crate::state::view::{Fault, View};
 pub(super) fn written(view: &dyn View, op: &Op) -> Result<Vec<InodeId>, Fault> {
     let committed = |files: &[FileCommit]| Vec::from_iter(files.iter().map(|file| file.inode));
     Ok(match op {
-        Op::Commit { files, .. } | Op::CommitHashed { files, .. } => committed(files),
+        Op::Commit { files, .. } => committed(files),
         Op::MakeDelegated { earlier, .. } => committed(&earlier.files),
         Op::Open { inode, write: true, .. }
         | Op::BeginJournal { inode, .. }
@@ -109,7 +109,6 @@ pub(super) fn check_targets(op: &Op, check: impl Fn(Target<'_>) -> Result<(), Fa
     match op {
         // `written` has their files.
         Op::Commit { .. }
-        | Op::CommitHashed { .. }
         | Op::MakeDelegated { .. }
         | Op::Open { .. }
         | Op::BeginJournal { .. }

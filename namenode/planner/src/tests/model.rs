@@ -264,7 +264,7 @@ impl System {
         let hashes =
             (len % 4 != 1).then_some(FileHashes { version: attr.version, size_bytes: attr.size_bytes, subtrees });
         let (chunks, files) = (vec![on(chunk, end, 3, false)], vec![file]);
-        assert!(self.op(Some(Op::CommitHashed { chunks, files, hashes: vec![hashes] })));
+        assert!(self.op(Some(Op::Commit { chunks, files, hashes: Some(vec![hashes]) })));
         self.open = Some((chunk, end));
         written
     }
@@ -391,7 +391,11 @@ impl System {
 
     fn seal(&mut self, replicas: usize) {
         if let Some((chunk, len)) = self.open.take() {
-            assert!(self.op(Some(Op::Commit { chunks: vec![on(chunk, len, replicas, true)], files: vec![] })));
+            assert!(self.op(Some(Op::Commit {
+                chunks: vec![on(chunk, len, replicas, true)],
+                files: vec![],
+                hashes: None
+            })));
         }
     }
 

@@ -233,7 +233,11 @@ mod tests {
     fn writes_belong_to_the_user_that_opened_the_file_and_are_logged_once_a_minute() {
         let (mut rig, mut paths) = (Rig::new(), Paths::default());
         let inode = rig.create(InodeId::ROOT, "file").inode;
-        let commit = |rig: &Rig| Op::Commit { chunks: Vec::new(), files: vec![rig.file_commit(inode, Vec::new())] };
+        let commit = |rig: &Rig| Op::Commit {
+            chunks: Vec::new(),
+            files: vec![rig.file_commit(inode, Vec::new())],
+            hashes: None,
+        };
         let op = commit(&rig);
         assert_eq!(logged(&mut paths, &mut rig, op), ["write None /file"]);
         assert!(logged(&mut paths, &mut rig, Op::Open { inode, read: false, write: true }).is_empty());

@@ -204,7 +204,7 @@ fn grants_of_others_do_not_write() {
     assert_eq!(check(&rig, set(Some(rig.grant(b)))), Some(ErrorKind::Forbidden));
     let commit = |grant| {
         let files = vec![dfs_proto::msg::meta::FileCommit { grant, ..rig.file_commit(a, vec![]) }];
-        Op::Commit { chunks: vec![], files }
+        Op::Commit { chunks: vec![], files, hashes: None }
     };
     assert_eq!(check(&rig, commit(rig.grant(a))), None);
     let read_only = Grant::sign(rig.keys().last().unwrap(), a, rig.session, true, false);

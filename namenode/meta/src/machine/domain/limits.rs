@@ -40,7 +40,7 @@ impl Check {
     pub fn of(op: &Op, is_step: bool, session: SessionId, is_restricted: bool) -> Check {
         let buffered = if is_restricted { Check::Overdraft(session) } else { Check::Never };
         match op {
-            Op::Commit { .. } | Op::CommitHashed { .. } => buffered,
+            Op::Commit { .. } => buffered,
             Op::MakeMasked { .. } if is_step => buffered,
             Op::SetAttr { set, .. } if is_step && (set.uid.is_some() || set.gid.is_some()) => buffered,
             _ if is_step => Check::Never,
@@ -54,7 +54,7 @@ impl Check {
     /// Adds the tolerance to the check of a commit whose writer can still fail. The programs on a mount may have ended,
     /// and a journal has made its data durable already.
     pub fn with_tolerance(self, tx: &Tx<'_>, op: &Op, session: SessionId) -> Result<Check, Fault> {
-        let (Op::Commit { files, .. } | Op::CommitHashed { files, .. }) = op else { return Ok(self) };
+        let Op::Commit { files, .. } = op else { return Ok(self) };
         if !tx.has_domains || !rules::hold(tx.view(), TOLERANCE_RULES)? || is_mount(tx.view(), session)? {
             return Ok(self);
         }

@@ -192,7 +192,10 @@ fn a_restricted_key_that_ignores_its_allowance_is_stopped_even_in_new_sessions()
                 *mapped_bytes += bytes;
             }
             tx.put(rows::InodeRow::key(file), &row)?;
-            settle(tx, Check::of(&Op::Commit { chunks: Vec::new(), files: Vec::new() }, false, session, true))
+            settle(
+                tx,
+                Check::of(&Op::Commit { chunks: Vec::new(), files: Vec::new(), hashes: None }, false, session, true),
+            )
         });
         kind_of(grown.unwrap())
     };

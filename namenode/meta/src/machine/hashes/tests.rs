@@ -34,7 +34,7 @@ fn commit(rig: &mut Rig, inode: InodeId, range: Range<u64>, hashes: FileHashes) 
     let (chunk, len) = (rig.allocate(1)[0], (range.end - range.start) as u32);
     let files = vec![rig.file_commit(inode, vec![Extent { file_offset: range.start, chunk, chunk_offset: 0, len }])];
     let chunks = vec![ChunkCommit { chunk, epoch: Epoch::FIRST, len, replicas: NODES[..3].to_vec(), seal: true }];
-    rig.op(Op::CommitHashed { chunks, files, hashes: vec![Some(hashes)] })
+    rig.op(Op::Commit { chunks, files, hashes: Some(vec![Some(hashes)]) })
 }
 
 fn write(rig: &mut Rig, inode: InodeId, range: Range<u64>, subtrees: Vec<Subtree>) {

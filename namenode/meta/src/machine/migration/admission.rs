@@ -43,11 +43,7 @@ impl Intent {
             | Op::Undelegate { .. }
             | Op::Return { .. }
             | Op::Open { write: false, .. } => Intent::Harmless,
-            Op::Commit { .. }
-            | Op::CommitHashed { .. }
-            | Op::Elided { .. }
-            | Op::BeginJournal { .. }
-            | Op::Open { .. } => Intent::Stores,
+            Op::Commit { .. } | Op::Elided { .. } | Op::BeginJournal { .. } | Op::Open { .. } => Intent::Stores,
             Op::Make { .. }
             | Op::MakeMasked { .. }
             | Op::MakeLeased { .. }

@@ -23,8 +23,7 @@ use crate::state::rows::{self, InodeRow};
 pub const TRUNCATED_BYTES_MAX: u64 = 256 << 10;
 
 pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, steps: &[Step]) -> Result<OpReply, Failure> {
-    let commits = matches!(steps.last(), Some(Step { op: Op::Commit { .. } | Op::CommitHashed { .. }, .. }))
-        && rules::hold(tx.view(), 2)?;
+    let commits = matches!(steps.last(), Some(Step { op: Op::Commit { .. }, .. })) && rules::hold(tx.view(), 2)?;
     let changes = steps.len() - usize::from(commits);
     if changes > BATCH_STEPS_MAX {
         return Err(refuse(ErrorKind::Malformed, format!("more than {BATCH_STEPS_MAX} steps in one sequence")));
@@ -41,7 +40,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, steps: &[Step]) -> Res
     }
     for (index, step) in steps.iter().enumerate() {
         let truncated = truncated_by(&step.op).filter(|_| may_truncate);
-        let is_added = truncated.is_some() || is_journaled && matches!(step.op, Op::CommitHashed { .. });
+        let is_added = truncated.is_some() || is_journaled && matches!(step.op, Op::Commit { hashes: Some(_), .. });
         if index < changes && !may_be_step(&step.op) && !is_added || step.caller.groups.len() > GROUPS_MAX {
             return Err(refuse(ErrorKind::Malformed, "this operation is not allowed in a sequence"));
         }

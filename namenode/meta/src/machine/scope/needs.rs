@@ -59,7 +59,6 @@ impl Needs {
             Op::Lock { inode, .. } | Op::LockFenced { inode, .. } => Needs::reads([*inode]),
             // These bring a grant for each file, and can name only chunks that are open for the session.
             Op::Commit { .. }
-            | Op::CommitHashed { .. }
             | Op::Fallocate { .. }
             | Op::CloneRange { .. }
             | Op::BeginJournal { .. }
@@ -110,7 +109,7 @@ impl Needs {
 /// as a step, because `Needs::of_op` may rely on grants that are not verified there.
 pub(super) fn granted_files(step: &Op) -> Option<&[FileCommit]> {
     match step {
-        Op::Commit { files, .. } | Op::CommitHashed { files, .. } => Some(files),
+        Op::Commit { files, .. } => Some(files),
         Op::MakeMasked { .. }
         | Op::Open { .. }
         | Op::Link { .. }

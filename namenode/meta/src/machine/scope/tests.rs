@@ -123,7 +123,14 @@ impl Tenants {
         let extents = vec![Extent { file_offset: 0, chunk, chunk_offset: 0, len: 10 }];
         let replicas = NODES[..3].to_vec();
         let chunks = vec![ChunkCommit { chunk, epoch: Epoch::FIRST, len: 10, replicas, seal: true }];
-        (Op::Commit { chunks, files: vec![FileCommit { inode, grant, extents, mtime: None, append: false }] }, None)
+        (
+            Op::Commit {
+                chunks,
+                files: vec![FileCommit { inode, grant, extents, mtime: None, append: false }],
+                hashes: None,
+            },
+            None,
+        )
     }
 }
 
@@ -463,7 +470,7 @@ fn capabilities_cover_only_the_files_own_bytes() {
 
     let extents = vec![Extent { file_offset: 0, chunk, chunk_offset: 10, len: 10 }];
     let files = vec![FileCommit { inode: file, grant: grant.clone(), extents, mtime: None, append: false }];
-    assert_eq!(kind_of(t.op(Op::Commit { chunks: Vec::new(), files })), Some(ErrorKind::StaleEpoch));
+    assert_eq!(kind_of(t.op(Op::Commit { chunks: Vec::new(), files, hashes: None })), Some(ErrorKind::StaleEpoch));
     let (source, source_grant) = (t.secret, Grant { inode: t.secret, ..grant.clone() });
     let clone = Op::CloneRange { source, source_grant, source_offset: 0, inode: file, grant, offset: 0, len: 10 };
     assert_eq!(kind_of(query::check_grants(&t.rig.state, t.session, &clone).unwrap()), Some(ErrorKind::Forbidden));

@@ -18,7 +18,7 @@ fn chunk_row(rig: &Rig, chunk: ChunkId) -> Option<ChunkRow> {
 }
 
 fn commit(rig: &mut Rig, chunks: Vec<ChunkCommit>, files: Vec<FileCommit>) -> Result<Vec<Attr>, WireError> {
-    match rig.op(Op::Commit { chunks, files })? {
+    match rig.op(Op::Commit { chunks, files, hashes: None })? {
         OpReply::Committed { files } => Ok(files),
         other => panic!("{other:?}"),
     }

@@ -60,7 +60,7 @@ fn a_file_with_a_journal_is_its_sessions_alone_until_it_is_shared() {
         assert_eq!(in_the_way(&rig, &Touched::by_query(&query)), [(inode, owner)]);
     }
     let files = vec![rig.file_commit(inode, vec![])];
-    assert_eq!(kind_of(rig.op(Op::Commit { chunks: vec![], files })), Some(ErrorKind::Delegated));
+    assert_eq!(kind_of(rig.op(Op::Commit { chunks: vec![], files, hashes: None })), Some(ErrorKind::Delegated));
     assert_eq!(kind_of(rig.chmod(inode, 0o644)), Some(ErrorKind::Delegated));
     assert_eq!(kind_of(rig.unlink(InodeId::ROOT, "a", None)), Some(ErrorKind::Delegated));
     rig.op(Op::Undelegate { inodes: vec![inode] }).unwrap();
@@ -80,7 +80,7 @@ fn a_commit_that_was_refused_for_a_journal_stays_refused() {
     let (inode, _) = with_journal(&mut rig);
     rig.open_session();
     let files = vec![rig.file_commit(inode, vec![])];
-    let commit = rig.client(Op::Commit { chunks: vec![], files }, vec![]);
+    let commit = rig.client(Op::Commit { chunks: vec![], files, hashes: None }, vec![]);
     assert_eq!(kind_of(rig.apply(commit.clone())), Some(ErrorKind::Delegated));
     let other = std::mem::replace(&mut rig.session, owner);
     rig.op(Op::Undelegate { inodes: vec![inode] }).unwrap();
@@ -144,7 +144,7 @@ fn a_journal_without_notes_leaves_the_file_as_it_is() {
     let sealed = rig.allocate(1)[0];
     begin(&mut rig, file, sealed).unwrap();
     let seal = ChunkCommit { chunk: sealed, epoch: Epoch::FIRST, len: 0, replicas: NODES[..3].to_vec(), seal: true };
-    rig.op(Op::Commit { chunks: vec![seal], files: vec![] }).unwrap();
+    rig.op(Op::Commit { chunks: vec![seal], files: vec![], hashes: None }).unwrap();
     expire(&mut rig);
     let before = rig.attr(inode);
     assert_eq!(roll_forward(&mut rig, inode, chunk, before.version, vec![]), None);
@@ -209,7 +209,7 @@ fn a_leased_journal_blocks_its_own_session_which_cannot_discard_it_after_a_revoc
     };
     let commit = |rig: &mut Rig| {
         let files = vec![rig.file_commit(inode, vec![])];
-        kind_of(rig.op(Op::Commit { chunks: vec![], files }))
+        kind_of(rig.op(Op::Commit { chunks: vec![], files, hashes: None }))
     };
     let lease = |rig: &mut Rig, change| rig.op(Op::Lease { inode, change });
     let acquired = lease(&mut rig, LeaseChange::Acquire { holder: "writer".into() });
@@ -224,7 +224,10 @@ fn a_leased_journal_blocks_its_own_session_which_cannot_discard_it_after_a_revoc
     rig.op(Op::Undelegate { inodes: vec![inode] }).unwrap();
     assert_eq!(commit(&mut rig), Some(ErrorKind::Delegated));
     let seal = ChunkCommit { chunk, epoch: Epoch::FIRST, len: 0, replicas: NODES[..3].to_vec(), seal: true };
-    assert_eq!(kind_of(rig.op(Op::Commit { chunks: vec![seal], files: vec![] })), Some(ErrorKind::StaleEpoch));
+    assert_eq!(
+        kind_of(rig.op(Op::Commit { chunks: vec![seal], files: vec![], hashes: None })),
+        Some(ErrorKind::StaleEpoch)
+    );
     assert_eq!(roll_forward(&mut rig, inode, chunk, attr.version, vec![extent(500, chunk, 40, 10)]), None);
     assert_eq!(rig.attr(inode).size_bytes, 510);
     assert_eq!((begin(&mut rig), commit(&mut rig)), (Some(ErrorKind::NotPermitted), Some(ErrorKind::NotPermitted)));

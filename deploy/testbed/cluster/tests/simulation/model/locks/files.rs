@@ -177,7 +177,7 @@ async fn try_operations(dfs: &Dfs, top: InodeId, free: InodeId, file: &(InodeId,
         set(SetAttr { mtime: Some(SetTime::Now), ..SetAttr::default() }),
         set(SetAttr { replication: Some(2), ..SetAttr::default() }),
         step(set(SetAttr { size_bytes: Some(0), ..SetAttr::default() })),
-        step(Op::Commit { chunks: Vec::new(), files }),
+        step(Op::Commit { chunks: Vec::new(), files, hashes: None }),
     ];
     if parent == top {
         ops.extend(

@@ -32,7 +32,7 @@ fn changes() -> (Rig, Vec<Op>) {
     assert_eq!(on_file(&mut rig, HOLDER, inode, LOCK), None);
 
     let files = || vec![rig.file_commit(inode, Vec::new())];
-    let commit = || Op::CommitHashed { chunks: Vec::new(), files: files(), hashes: vec![None] };
+    let commit = || Op::Commit { chunks: Vec::new(), files: files(), hashes: Some(vec![None]) };
     let set_attr = |set| Op::SetAttr { inode, set, grant: None };
     let truncate = || set_attr(SetAttr { size_bytes: Some(0), ..SetAttr::default() });
     let step = |op| Op::Batch { steps: vec![Step { at: rig.now(), caller: Caller::ROOT, inode: None, op }] };
@@ -43,7 +43,7 @@ fn changes() -> (Rig, Vec<Op>) {
         step(commit()),
         truncate(),
         step(truncate()),
-        Op::Commit { chunks: Vec::new(), files: files() },
+        Op::Commit { chunks: Vec::new(), files: files(), hashes: None },
         Op::MakeDelegated { parent, name: name("new"), new, read: false, earlier },
         Op::BeginJournal { inode, grant: grant(), chunk: ChunkId::NONE },
         Op::Fallocate { inode, grant: grant(), offset: 0, len: 9, zero: true, keep_size: true },
