@@ -142,10 +142,7 @@ pub async fn publish_qualified(
     }
     file.flush().await?;
     let (inode, name) = (file.inode(), name.clone());
-    let op = match expected.map(Box::new) {
-        Some(expected) => Op::PublishOver { inode, parent, name, condition, xattrs, expected },
-        None => Op::Publish { inode, parent, name, condition, xattrs },
-    };
+    let op = Op::Publish { inode, parent, name, condition, xattrs, expected: expected.map(Box::new) };
     let attr = match qualifier {
         Some(_) => match dfs.client.mutate_qualified(caller, op, qualifier).await? {
             OpReply::Attr(attr) => dfs.client.merged(attr),

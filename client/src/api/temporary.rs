@@ -35,7 +35,8 @@ pub async fn link(dfs: &Dfs, caller: &Caller, inode: InodeId, parent: InodeId, n
         return dfs.link(caller, inode, parent, name).await;
     };
     client.flush(&file, client.deadline()).await?;
-    let op = Op::Publish { inode, parent, name: name.clone(), condition: Condition::Absent, xattrs: Vec::new() };
+    let (condition, xattrs) = (Condition::Absent, Vec::new());
+    let op = Op::Publish { inode, parent, name: name.clone(), condition, xattrs, expected: None };
     let published = client.mutate(caller, op).await;
     // The last close discards the buffered data of a nameless file, and after a timeout this one may have a name.
     file.inner.lock().nameless = published.as_ref().is_err_and(|error| !error.kind.retryable());

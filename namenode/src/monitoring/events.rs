@@ -62,7 +62,7 @@ pub fn of_mutation(op: &Op) -> &'static Operation {
     match op {
         Op::Make { .. } | Op::MakeMasked { .. } | Op::MakeDelegated { .. } => op!("create"),
         Op::MakeNameless { .. } | Op::MakeLeased { .. } => op!("create"),
-        Op::Publish { .. } | Op::PublishOver { .. } => op!("publish"),
+        Op::Publish { .. } => op!("publish"),
         Op::Concat { .. } => op!("concat"),
         Op::RemoveTree { .. } => op!("remove_tree"),
         Op::Lease { .. } | Op::RenewLeases { .. } => op!("lease"),

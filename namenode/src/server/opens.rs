@@ -67,9 +67,7 @@ async fn uncharge(namenode: &Namenode) -> Result<bool, WireError> {
 /// Starts a grace period for the file that an operation replaces, if it needs one. The command must then hold the file for
 /// `UNDECIDED`, which lets any session open it.
 pub fn grant_grace(namenode: &Namenode, op: &Op, replaced: Option<InodeId>) -> Result<bool, WireError> {
-    let Some(inode) =
-        replaced.filter(|_| matches!(op, Op::Rename { .. } | Op::Publish { .. } | Op::PublishOver { .. }))
-    else {
+    let Some(inode) = replaced.filter(|_| matches!(op, Op::Rename { .. } | Op::Publish { .. })) else {
         return Ok(false);
     };
     let is_needed = namenode.read(|view| needs_grace(view, inode, namenode.consensus.now()))?;

@@ -457,8 +457,16 @@ pub enum Op {
     /// Reply: `Made`.
     MakeNameless { directory: InodeId, new: NewFile } = 26,
     /// Sets extended attributes on a nameless file that the session holds, and gives it a name. Reply: `Attr`.
-    Publish { inode: InodeId, parent: InodeId, name: Name, condition: Condition, xattrs: Vec<(XattrName, XattrValue)> } =
-        27,
+    Publish {
+        inode: InodeId,
+        parent: InodeId,
+        name: Name,
+        condition: Condition,
+        xattrs: Vec<(XattrName, XattrValue)>,
+        /// The leader refuses with `Exists` to replace a file that has other permissions.
+        #[tag(37)]
+        expected: Option<Box<FilePermissions>>,
+    } = 27,
     /// As `Unlink`, under a condition. Reply: `Removed`.
     UnlinkIf { parent: InodeId, name: Name, condition: Condition, skip_trash: bool } = 28,
     /// Appends the files with these names to `inode`, and removes the names. Reply: `Attr`.
@@ -482,15 +490,6 @@ pub enum Op {
     /// it to the session. All of it or nothing. Refused with `NotSupported` while the setting `directory-delegations` is
     /// off, and with `Delegated` instead of waiting for a recall. Reply: `MadeDelegated`.
     MakeDelegated { parent: InodeId, name: Name, new: NewFile, read: bool, earlier: Box<EarlierFiles> } = 36,
-    /// As `Publish`, but refused with `Exists` if it would replace a file with other permissions than `expected`.
-    PublishOver {
-        inode: InodeId,
-        parent: InodeId,
-        name: Name,
-        condition: Condition,
-        xattrs: Vec<(XattrName, XattrValue)>,
-        expected: Box<FilePermissions>,
-    } = 37,
 }
 
 /// A change that a session has made in a delegated directory, and has already acknowledged to the application.

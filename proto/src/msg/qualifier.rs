@@ -73,16 +73,16 @@ impl Qualifier {
         match self {
             Qualifier::Replace { expected, .. } => match op {
                 Op::Rename { mode, .. } => *mode == RenameMode::Replace,
-                Op::Publish { .. } | Op::PublishOver { .. } => expected.is_none(),
+                Op::Publish { .. } => expected.is_none(),
                 _ => false,
             },
             Qualifier::Owner { .. } => matches!(op, Op::MakeMasked { exclusive: true, .. }),
             Qualifier::Unversioned { .. } => {
-                matches!(op, Op::Publish { .. } | Op::PublishOver { .. } | Op::UnlinkIf { .. })
+                matches!(op, Op::Publish { .. } | Op::UnlinkIf { .. })
             }
-            Qualifier::LockedCopy(_) => matches!(op, Op::Publish { .. } | Op::PublishOver { .. }),
+            Qualifier::LockedCopy(_) => matches!(op, Op::Publish { .. }),
             Qualifier::DeleteVersion { .. } => {
-                matches!(op, Op::Publish { .. } | Op::Rename { .. } | Op::UnlinkIf { .. })
+                matches!(op, Op::Publish { expected: None, .. } | Op::Rename { .. } | Op::UnlinkIf { .. })
             }
             Qualifier::TrackConflicts(_) => {
                 matches!(op, Op::SetAttr { set, grant: None, .. } if *set == crate::SetAttr::default())

@@ -116,7 +116,7 @@ fn add(acts: &mut Vec<Act>, op: &Op, uid: u32, created: Option<InodeId>) {
         Op::Link { inode, parent, name } => {
             acts.push(Act { inode: Some(*inode), ..Act::on_name(Action::Link, uid, *parent, name) });
         }
-        Op::Publish { inode, parent, name, .. } | Op::PublishOver { inode, parent, name, .. } => {
+        Op::Publish { inode, parent, name, .. } => {
             acts.push(Act { inode: Some(*inode), ..Act::on_name(Action::Create, uid, *parent, name) });
         }
         Op::MakeDelegated { parent, name, earlier, .. } => {

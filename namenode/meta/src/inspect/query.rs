@@ -195,7 +195,6 @@ pub fn check_grants(view: &dyn View, session: SessionId, op: &Op) -> Result<Resu
         | Op::LockFenced { .. }
         | Op::MakeNameless { .. }
         | Op::Publish { .. }
-        | Op::PublishOver { .. }
         | Op::UnlinkIf { .. }
         | Op::Concat { .. }
         | Op::RemoveTree { .. }

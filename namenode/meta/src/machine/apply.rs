@@ -249,11 +249,8 @@ pub(crate) fn perform(
             Make { new, name, exclusive, open }.apply(tx, client)
         }
         Op::MakeNameless { directory, new } => publish::make_nameless(tx, client, *directory, *new),
-        Op::Publish { inode, parent, name, condition, xattrs } => {
-            publish::apply(tx, client, *inode, (*parent, name), *condition, xattrs, None)
-        }
-        Op::PublishOver { inode, parent, name, condition, xattrs, expected } => {
-            publish::apply(tx, client, *inode, (*parent, name), *condition, xattrs, Some(expected))
+        Op::Publish { inode, parent, name, condition, xattrs, expected } => {
+            publish::apply(tx, client, *inode, (*parent, name), *condition, xattrs, expected.as_deref())
         }
         Op::UnlinkIf { parent, name, condition, skip_trash } => {
             unlink::apply_if(tx, client, *parent, name, *condition, *skip_trash)

@@ -65,9 +65,7 @@ impl<'a> Touched<'a> {
             Op::UnlinkIf { parent, name, .. }
             | Op::RemoveTree { parent, name, .. }
             | Op::MakeLeased { parent, name, .. } => Touched::name(*parent, name),
-            Op::Publish { inode, parent, name, .. } | Op::PublishOver { inode, parent, name, .. } => {
-                Touched { inodes: vec![*inode], ..Touched::name(*parent, name) }
-            }
+            Op::Publish { inode, parent, name, .. } => Touched { inodes: vec![*inode], ..Touched::name(*parent, name) },
             Op::Concat { inode, sources } => Touched {
                 names: sources.iter().map(|(parent, name)| (*parent, name)).collect(),
                 ..Touched::inode(*inode)

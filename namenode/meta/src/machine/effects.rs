@@ -82,7 +82,7 @@ impl<'a> Effects<'a> {
             Op::Link { inode, parent, name } => {
                 Effects { subject: Some(*inode), inode: Some(*inode), ..making("link", parent, name) }
             }
-            Op::Publish { inode, parent, name, .. } | Op::PublishOver { inode, parent, name, .. } => {
+            Op::Publish { inode, parent, name, .. } => {
                 Effects { inode: Some(*inode), ..unlinking("publish", parent, name) }
             }
             Op::Unlink { parent, name, .. } => Effects { reports_entries: true, ..unlinking("unlink", parent, name) },

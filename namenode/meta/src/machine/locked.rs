@@ -124,8 +124,7 @@ pub(super) fn check_targets(op: &Op, check: impl Fn(Target<'_>) -> Result<(), Fa
         Op::MakeLeased { parent, name, replace: true, .. }
         | Op::Unlink { parent, name, .. }
         | Op::UnlinkIf { parent, name, .. }
-        | Op::Publish { parent, name, .. }
-        | Op::PublishOver { parent, name, .. } => named(parent, name),
+        | Op::Publish { parent, name, .. } => named(parent, name),
         Op::Concat { inode, sources } => {
             check(Target::Content(*inode))?;
             sources.iter().try_for_each(|(parent, name)| named(parent, name))

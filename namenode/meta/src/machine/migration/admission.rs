@@ -63,7 +63,6 @@ impl Intent {
             | Op::CloneRange { .. }
             | Op::MakeNameless { .. }
             | Op::Publish { .. }
-            | Op::PublishOver { .. }
             | Op::Concat { .. }
             | Op::Lease { .. } => Intent::Changes,
             Op::Delegate(_) | Op::MakeDelegated { .. } => Intent::Optional,

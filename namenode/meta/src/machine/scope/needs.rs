@@ -40,9 +40,7 @@ impl Needs {
             }
             // It can only prolong leases that exist.
             Op::RenewLeases { .. } => Needs::writes([]),
-            Op::Link { inode, parent, .. }
-            | Op::Publish { inode, parent, .. }
-            | Op::PublishOver { inode, parent, .. } => Needs::writes([*inode, *parent]),
+            Op::Link { inode, parent, .. } | Op::Publish { inode, parent, .. } => Needs::writes([*inode, *parent]),
             Op::Rename { from_parent, to_parent, .. } => Needs::writes([*from_parent, *to_parent]),
             // A grant covers the size, but not the owner or the mode.
             Op::SetAttr {

@@ -60,9 +60,7 @@ fn check(view: &dyn View, key: NodeId, op: &Op) -> Result<(), Failure> {
         // The leader prepares the request before `apply` checks it.
         Op::Delegate(request) => Ok(check_inode(view, key, request.directory)??),
         Op::SetXattr { name, .. } | Op::RemoveXattr { name, .. } => require_in_reach(view, name),
-        Op::Publish { xattrs, .. } | Op::PublishOver { xattrs, .. } => {
-            xattrs.iter().try_for_each(|(name, _)| require_in_reach(view, name))
-        }
+        Op::Publish { xattrs, .. } => xattrs.iter().try_for_each(|(name, _)| require_in_reach(view, name)),
         // A client of version 0.2 may have acknowledged such a step in a delegated directory, and a refusal would lose
         // its whole batch. Gateways read only the attributes of `/`, which is never delegated to a restricted key.
         Op::Batch { steps } => steps.iter().try_for_each(|step| match step.op {

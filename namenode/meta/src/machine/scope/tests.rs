@@ -224,8 +224,14 @@ fn a_gateway_works_within_a_subtree() {
     assert_eq!(t.stat(file), None);
     let made = t.op(Op::MakeNameless { directory: ours, new: NewFile::default() });
     let Ok(OpReply::Made { attr: Attr { inode, .. }, .. }) = made else { panic!("{made:?}") };
-    let publish =
-        |parent| Op::Publish { inode, parent, name: name("file"), condition: Condition::Any, xattrs: Vec::new() };
+    let publish = |parent| Op::Publish {
+        inode,
+        parent,
+        name: name("file"),
+        condition: Condition::Any,
+        xattrs: Vec::new(),
+        expected: None,
+    };
     assert_eq!(kind_of(t.op(publish(theirs))), DENIED);
     t.op(publish(ours)).unwrap();
     assert_eq!(t.stat(inode), None);

@@ -207,7 +207,7 @@ fn ops(Scene { at, home, program, closed, .. }: &Scene) -> Rows<Op> {
     let commit = |to: &Target| {
         vec![FileCommit { inode: to.file, grant: to.grant.clone(), extents: Vec::new(), mtime: None, append: false }]
     };
-    let old = || Box::new(FilePermissions { uid: 0, gid: 0, mode: 0o644, acl: None });
+    let old = || Some(Box::new(FilePermissions { uid: 0, gid: 0, mode: 0o644, acl: None }));
     let earlier = |files| Box::new(EarlierFiles { files, ..EarlierFiles::default() });
     rows! { Op:
         Writes: Make {
@@ -226,14 +226,14 @@ fn ops(Scene { at, home, program, closed, .. }: &Scene) -> Rows<Op> {
         },
         Writes: Link { inode, parent: home.directory, name: file() },
         Writes: Link { inode: home.file, parent, name: file() },
-        Writes: Publish { inode, parent: home.directory, name: file(), condition, xattrs: Vec::new() },
-        Writes: Publish { inode: home.file, parent, name: file(), condition, xattrs: Vec::new() },
-        Never: Publish { inode, parent, name: file(), condition, xattrs: vec![(secret(), value())] },
-        Writes: PublishOver {
+        Writes: Publish { inode, parent: home.directory, name: file(), condition, xattrs: Vec::new(), expected: None },
+        Writes: Publish { inode: home.file, parent, name: file(), condition, xattrs: Vec::new(), expected: None },
+        Never: Publish { inode, parent, name: file(), condition, xattrs: vec![(secret(), value())], expected: None },
+        Writes: Publish {
             inode, parent: home.directory, name: file(), condition, xattrs: Vec::new(), expected: old()
         },
-        Writes: PublishOver { inode: home.file, parent, name: file(), condition, xattrs: Vec::new(), expected: old() },
-        Never: PublishOver { inode, parent, name: file(), condition, xattrs: vec![(secret(), value())], expected: old() },
+        Writes: Publish { inode: home.file, parent, name: file(), condition, xattrs: Vec::new(), expected: old() },
+        Never: Publish { inode, parent, name: file(), condition, xattrs: vec![(secret(), value())], expected: old() },
         Writes: Unlink { parent, name: absent(), hold: None },
         Writes: UnlinkIf { parent, name: absent(), condition, skip_trash: true },
         Writes: Rmdir { parent, name: absent() },

@@ -18,7 +18,7 @@ fn nameless(rig: &mut Rig, directory: InodeId) -> InodeId {
 
 fn publish(rig: &mut Rig, inode: InodeId, text: &str, condition: Condition) -> Result<OpReply, WireError> {
     let xattrs = vec![(xattr_name("user.etag"), XattrValue::new(&b"tag"[..]).unwrap())];
-    rig.op(Op::Publish { inode, parent: ROOT, name: name(text), condition, xattrs })
+    rig.op(Op::Publish { inode, parent: ROOT, name: name(text), condition, xattrs, expected: None })
 }
 
 #[test]
@@ -113,13 +113,13 @@ fn a_file_whose_permissions_have_changed_is_not_replaced() {
     };
     let replace = |rig: &mut Rig, expected| {
         let (condition, expected) = (Condition::Any, Box::new(expected));
-        kind_of(rig.op(Op::PublishOver {
+        kind_of(rig.op(Op::Publish {
             inode,
             parent: ROOT,
             name: name("f"),
             condition,
             xattrs: Vec::new(),
-            expected,
+            expected: Some(expected),
         }))
     };
     let plain = FilePermissions::new(&rig.attr(old), None);

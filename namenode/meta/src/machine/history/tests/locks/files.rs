@@ -55,7 +55,7 @@ fn changes() -> (Rig, Vec<Op>) {
         Op::Link { inode, parent, name: name("new") },
         Op::Unlink { parent, name: own(), hold: None },
         Op::UnlinkIf { parent, name: own(), condition, skip_trash: true },
-        Op::Publish { inode: nameless.inode, parent, name: own(), condition, xattrs: Vec::new() },
+        Op::Publish { inode: nameless.inode, parent, name: own(), condition, xattrs: Vec::new(), expected: None },
         Op::Concat { inode, sources: vec![(parent, name("other"))] },
         Op::Concat { inode: other, sources: vec![(parent, own())] },
         Op::RemoveTree { parent: ROOT, name: name("ours"), inode: parent, skip_trash: false },
