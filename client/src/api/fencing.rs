@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dfs_proto::msg::meta::{LockClaim, Op, OpReply};
+use dfs_proto::msg::meta::{Fencing, LockClaim, Op, OpReply};
 use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::{Caller, InodeId, SessionId};
 
@@ -44,13 +44,13 @@ impl Dfs {
         // Only the namenode has tokens, so this client must not grant the lock by itself.
         let mut lock_table =
             dfs.lock_table_after_return(session, inode, |_| dfs.client.rights.has(Kind::Locks, inode)).await?;
-        let reply = dfs.change_locks(&current, inode, Op::LockFenced { inode, claim }).await;
+        let reply = dfs.change_locks(&current, inode, Op::Lock { inode, claim, fencing: Some(Fencing) }).await;
         match (&mut lock_table, &reply) {
             (Some(lock_table), Ok(_)) => lock_table.locked(claim, false, tokio::time::Instant::now()),
             (Some(lock_table), Err(error)) => lock_table.doubt_after(error),
             (None, _) => {}
         }
-        expect_reply!(reply?, OpReply::Fenced { token } => token, "LockFenced")
+        expect_reply!(reply?, OpReply::Fenced { token } => token, "Lock")
     }
 
     /// Waits until the session has ended, or until its lease could not be renewed and only 20 % of it is left. Returns 20 %

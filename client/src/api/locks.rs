@@ -106,7 +106,7 @@ impl Dfs {
         let current = dfs.current(session)?;
         let is_due = |lock_table: &LockTable| delegation::is_due(&dfs.client, inode, lock_table);
         let Some(mut lock_table) = dfs.lock_table_after_return(session, inode, is_due).await? else {
-            return dfs.change_locks(&current, inode, Op::Lock { inode, claim }).await.map(|_| false);
+            return dfs.change_locks(&current, inode, Op::Lock { inode, claim, fencing: None }).await.map(|_| false);
         };
         if !may_ask && !decides(&dfs.client, inode, &lock_table) {
             return Err(Error::new(ErrorKind::WouldBlock, format!("other clients wait for a lock on inode {inode}")));
@@ -120,7 +120,7 @@ impl Dfs {
         }
         let is_local = decides(&dfs.client, inode, &lock_table);
         if !is_local {
-            let locked = dfs.change_locks(&current, inode, Op::Lock { inode, claim }).await;
+            let locked = dfs.change_locks(&current, inode, Op::Lock { inode, claim, fencing: None }).await;
             locked.inspect_err(|error| lock_table.doubt_after(error))?;
         } else if !dfs.holds_session(session).await? {
             return Err(lost());

@@ -77,7 +77,7 @@ pub fn of_mutation(op: &Op) -> &'static Operation {
         Op::Commit { .. } => op!("commit"),
         Op::Fallocate { .. } => op!("fallocate"),
         Op::CloneRange { .. } => op!("clone"),
-        Op::Lock { .. } | Op::LockFenced { .. } | Op::Unlock { .. } => op!("lock"),
+        Op::Lock { .. } | Op::Unlock { .. } => op!("lock"),
         Op::SetXattr { .. } | Op::RemoveXattr { .. } => op!("setxattr"),
         Op::Batch { .. } | Op::Elided { .. } => op!("batch"),
         Op::Delegate(_) => op!("delegate"),

@@ -36,16 +36,24 @@ fn locks_outlive_the_leader_and_go_with_their_session() {
         (holder, waiter) = (client.open_session(), client.open_session());
         file = create(&client, request(holder.session, 1), "file");
         client
-            .mutate(request(holder.session, 2), Op::Lock { inode: file, claim: claim(1, LockMode::Exclusive) })
+            .mutate(
+                request(holder.session, 2),
+                Op::Lock { inode: file, claim: claim(1, LockMode::Exclusive), fencing: None },
+            )
             .unwrap();
         leader = client.leader();
     }
     group.kill(leader);
     let client = group.client(Role::Client, 100);
-    let lock = Op::Lock { inode: file, claim: claim(1, LockMode::Shared) };
+    let lock = Op::Lock { inode: file, claim: claim(1, LockMode::Shared), fencing: None };
     assert_eq!(kind(client.mutate(request(waiter.session, 1), lock.clone())), Some(ErrorKind::WouldBlock));
     // A retry of a request that the old leader has applied gets its stored reply.
-    client.mutate(request(holder.session, 2), Op::Lock { inode: file, claim: claim(1, LockMode::Exclusive) }).unwrap();
+    client
+        .mutate(
+            request(holder.session, 2),
+            Op::Lock { inode: file, claim: claim(1, LockMode::Exclusive), fencing: None },
+        )
+        .unwrap();
     std::thread::scope(|scope| {
         let waiting = scope.spawn(|| {
             let client = group.client(Role::Client, 100);
@@ -65,8 +73,8 @@ fn two_owners_that_wait_for_each_other_are_told() {
     let one = create(&client, request(a.session, 1), "one");
     let two = create(&client, request(a.session, 2), "two");
     let exclusive = claim(1, LockMode::Exclusive);
-    client.mutate(request(a.session, 3), Op::Lock { inode: one, claim: exclusive }).unwrap();
-    client.mutate(request(b.session, 1), Op::Lock { inode: two, claim: exclusive }).unwrap();
+    client.mutate(request(a.session, 3), Op::Lock { inode: one, claim: exclusive, fencing: None }).unwrap();
+    client.mutate(request(b.session, 1), Op::Lock { inode: two, claim: exclusive, fencing: None }).unwrap();
     // The session that completes the cycle gets the deadlock error, and releases its lock. It may be either one.
     let give_way_or_get_on = |session: SessionGrant, has: InodeId, wants: InodeId| {
         let client = group.client(Role::Client, 100);

@@ -402,8 +402,13 @@ pub enum Op {
     /// `Done`.
     RecordReads { reads: Vec<FileRead> } = 12,
     /// Locks a range of a file for an owner in this session, replacing that owner's locks in the range. Fails with
-    /// `WouldBlock` if another owner holds a conflicting lock. Reply: `Done`.
-    Lock { inode: InodeId, claim: LockClaim } = 13,
+    /// `WouldBlock` if another owner holds a conflicting lock. Reply: `Done`, or `Fenced` with `fencing`.
+    Lock {
+        inode: InodeId,
+        claim: LockClaim,
+        #[tag(25)]
+        fencing: Option<Fencing>,
+    } = 13,
     /// Releases an owner's locks in a range. It succeeds even if there are none. Reply: `Done`.
     Unlock { inode: InodeId, owner: LockOwner, range: LockRange } = 14,
     /// As `Make`, but with a separate umask, which is ignored if the parent has a default ACL. Reply: `Made`.
@@ -451,8 +456,6 @@ pub enum Op {
     /// them. It gives the number of entries that were created, and the number of changes to the directory. As a step,
     /// it consumes the reserved inode numbers up to that of the step. Reply: `Done`.
     Elided { directory: InodeId, entries: u32, changes: u32 } = 23,
-    /// As `Lock`, and also returns a new fencing token. Reply: `Fenced`.
-    LockFenced { inode: InodeId, claim: LockClaim } = 25,
     /// Creates and opens a file without a name, which the session holds. It inherits from `directory` as an entry would.
     /// Reply: `Made`.
     MakeNameless { directory: InodeId, new: NewFile } = 26,
@@ -584,6 +587,10 @@ pub struct LockClaim {
     /// The process ID, for display and for `F_GETLK`. It is meaningful only on the client's machine.
     pub process: u32,
 }
+
+/// Asks for a new fencing token with a lock.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct Fencing;
 
 impl LockClaim {
     /// The claim that requests the delegation of a file's locks ([`LockSpace::Delegation`]).

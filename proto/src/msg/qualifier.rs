@@ -90,7 +90,7 @@ impl Qualifier {
             Qualifier::Unshare { .. } => matches!(op, Op::RemoveXattr { .. }),
             Qualifier::Journaled { .. } => matches!(op, Op::Batch { .. }),
             Qualifier::Leased => matches!(op, Op::BeginJournal { .. }),
-            Qualifier::Reclaim { .. } => matches!(op, Op::Lock { .. }),
+            Qualifier::Reclaim { .. } => matches!(op, Op::Lock { fencing: None, .. }),
             Qualifier::Numbered { .. } => matches!(op, Op::MakeMasked { .. }),
             Qualifier::Marked { below, name, .. } => {
                 matches!(

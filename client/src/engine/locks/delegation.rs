@@ -57,7 +57,7 @@ pub(crate) async fn ask(
     lock_table.request_delegation();
     let (deadline, client) = (client.deadline(), client.clone());
     let asked = tokio::spawn(async move {
-        let op = Op::Lock { inode, claim: LockClaim::DELEGATION };
+        let op = Op::Lock { inode, claim: LockClaim::DELEGATION, fencing: None };
         match client.stopped.run_until_cancelled(client.mutate_in(&session, &Caller::ROOT, op, Deadline::NEVER)).await {
             Some(Ok(_)) => {
                 debug!(%inode, "received the lock delegation");
@@ -142,7 +142,7 @@ impl Steps for LockReturn {
 
     async fn send(&self, client: &Arc<Client>, session: &Arc<Session>) -> Result<()> {
         let inode = self.inode;
-        let held: Vec<_> = self.lock_table.held().map(|claim| Op::Lock { inode, claim }).collect();
+        let held: Vec<_> = self.lock_table.held().map(|claim| Op::Lock { inode, claim, fencing: None }).collect();
         for op in held.into_iter().chain([Op::Unlock { inode, owner: LockOwner::DELEGATION, range: LockRange::ALL }]) {
             match client.mutate_in(session, &Caller::ROOT, op, Deadline::NEVER).await {
                 // The file is gone, and its locks with it.

@@ -119,7 +119,7 @@ async fn reclaim_file(
 ) -> Result<()> {
     let (root, qualifier) = (Caller::ROOT, Qualifier::Reclaim { from });
     for (index, claim) in claims.iter().enumerate() {
-        let op = Op::Lock { inode, claim: *claim };
+        let op = Op::Lock { inode, claim: *claim, fencing: None };
         let Err(failed) = client.send_mutation(heir, &root, op, Some(&qualifier), Deadline::NEVER).await else {
             continue;
         };

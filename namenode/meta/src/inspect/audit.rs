@@ -162,7 +162,6 @@ fn add(acts: &mut Vec<Act>, op: &Op, uid: u32, created: Option<InodeId>) {
         | Op::CloseSession
         | Op::RecordReads { .. }
         | Op::Lock { .. }
-        | Op::LockFenced { .. }
         | Op::Unlock { .. }
         | Op::Reserve { .. }
         | Op::Undelegate { .. }

@@ -192,7 +192,6 @@ pub fn check_grants(view: &dyn View, session: SessionId, op: &Op) -> Result<Resu
         | Op::Open { .. }
         | Op::Undelegate { .. }
         | Op::Elided { .. }
-        | Op::LockFenced { .. }
         | Op::MakeNameless { .. }
         | Op::Publish { .. }
         | Op::UnlinkIf { .. }

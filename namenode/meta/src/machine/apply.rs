@@ -241,8 +241,8 @@ pub(crate) fn perform(
             clone::apply(tx, client, source, clone::Place { inode: *inode, offset: *offset }, *len)
         }
         Op::RecordReads { reads } => record_reads::apply(tx, reads),
-        Op::Lock { inode, claim } => lock::lock(tx, client, *inode, claim),
-        Op::LockFenced { inode, claim } => lock::lock_fenced(tx, client, *inode, claim),
+        Op::Lock { inode, claim, fencing: None } => lock::lock(tx, client, *inode, claim),
+        Op::Lock { inode, claim, fencing: Some(_) } => lock::lock_fenced(tx, client, *inode, claim),
         Op::Unlock { inode, owner, range } => lock::unlock(tx, client, *inode, *owner, *range),
         &Op::MakeMasked { parent, ref name, ref node, mode, umask, exclusive, open, replication, delegated } => {
             let new = NewInode { parent, node, mode, umask, replication, delegated };

@@ -74,7 +74,7 @@ impl<'a> Touched<'a> {
                 Touched { bytes: earlier.files.iter().map(|file| file.inode).collect(), ..Touched::name(*parent, name) }
             }
             Op::RenewLeases { .. } => Touched::default(),
-            Op::Lock { inode, .. } | Op::LockFenced { inode, .. } => Touched::locks(*inode),
+            Op::Lock { inode, .. } => Touched::locks(*inode),
             Op::CloneRange { source, inode, .. } => Touched { inodes: vec![*source, *inode], ..Touched::default() },
             Op::Release { inodes } => Touched { inodes: inodes.clone(), ..Touched::default() },
             Op::RecordReads { reads } => {

@@ -119,7 +119,7 @@ impl<'a> Effects<'a> {
             Op::Open { inode, write, .. } => Effects { is_for_readers: !write, ..about("open", inode) },
             Op::Release { .. } => Effects { is_for_readers: true, ..named("release") },
             Op::RecordReads { .. } => Effects { is_for_readers: true, ..named("update access times") },
-            Op::Lock { inode, claim } | Op::LockFenced { inode, claim } => {
+            Op::Lock { inode, claim, .. } => {
                 Effects { locks: Some((*inode, *claim)), is_for_readers: true, ..about("lock", inode) }
             }
             Op::Unlock { inode, owner, .. } => Effects {

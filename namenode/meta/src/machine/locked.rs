@@ -149,7 +149,6 @@ pub(super) fn check_targets(op: &Op, check: impl Fn(Target<'_>) -> Result<(), Fa
         Op::Lease { change: LeaseChange::Release { .. } | LeaseChange::Recover, .. }
         | Op::RecordReads { .. }
         | Op::Lock { .. }
-        | Op::LockFenced { .. }
         | Op::Unlock { .. }
         | Op::RenewLeases { .. }
         | Op::Release { .. }

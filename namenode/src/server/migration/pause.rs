@@ -36,16 +36,14 @@ async fn moved(namenode: &Namenode) -> WireError {
 }
 
 pub async fn admit_change(namenode: &Namenode, id: RequestId, op: &Op, has_migrations: bool) -> Result<(), WireError> {
-    if let Op::Lock { inode, .. } | Op::LockFenced { inode, .. } | Op::SetAttr { inode, .. } = op
+    if let Op::Lock { inode, .. } | Op::SetAttr { inode, .. } = op
         && namenode.read(|view| Ok(copy_of(view, *inode)?.is_some() && !rows::has_reply(view, id)?))?
     {
         return Err(moved(namenode).await);
     }
     let intent = match op {
         // The program may need the lock before it closes the file.
-        Op::Lock { inode, .. } | Op::LockFenced { inode, .. } if namenode.opens.may_write(id.session, *inode) => {
-            Intent::Changes
-        }
+        Op::Lock { inode, .. } if namenode.opens.may_write(id.session, *inode) => Intent::Changes,
         _ => Intent::of(op),
     };
     if !has_migrations

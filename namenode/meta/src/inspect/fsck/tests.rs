@@ -26,7 +26,7 @@ fn filled() -> (Rig, InodeId, ChunkId) {
     let held = rig.write_new(ROOT, "held", 100);
     rig.unlink(ROOT, "held", Some(held)).unwrap();
     rig.allocate(1);
-    rig.op(Op::Lock { inode: file, claim: claim(1) }).unwrap();
+    rig.op(Op::Lock { inode: file, claim: claim(1), fencing: None }).unwrap();
     rig.set_xattr(file, "user.a", b"x").unwrap();
     rig.set_xattr(file, "system.posix_acl_access", &acl("u::rw,u:5:r,g::r,m::r,o::")).unwrap();
     let chunk = rig.extents(file)[0].chunk;
@@ -340,7 +340,7 @@ fn the_rows_read_for_a_directory_do_not_depend_on_the_rest_of_the_cluster() {
         for number in names {
             let file = rig.write_new(other, &number.to_string(), 10);
             rig.set_xattr(file, "user.a", b"x").unwrap();
-            rig.op(Op::Lock { inode: file, claim: claim(1) }).unwrap();
+            rig.op(Op::Lock { inode: file, claim: claim(1), fencing: None }).unwrap();
         }
         [Known::ALL_WELL, Known { live: &|_| false, bad: &|_, _| false }].map(|known| {
             let view = Watched::new(&rig.state);

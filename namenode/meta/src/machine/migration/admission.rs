@@ -48,7 +48,6 @@ impl Intent {
             | Op::MakeMasked { .. }
             | Op::MakeLeased { .. }
             | Op::Lock { .. }
-            | Op::LockFenced { .. }
             | Op::Lease { change: LeaseChange::Acquire { .. }, .. } => Intent::Begins,
             Op::Link { .. }
             | Op::Unlink { .. }

@@ -172,7 +172,7 @@ mod tests {
 
     fn mount_with(rig: &mut Rig, inode: InodeId, claim: LockClaim) -> SessionId {
         mount(rig);
-        rig.op(Op::Lock { inode, claim }).unwrap();
+        rig.op(Op::Lock { inode, claim, fencing: None }).unwrap();
         rig.session
     }
 
@@ -202,7 +202,7 @@ mod tests {
     }
 
     fn reclaim(rig: &mut Rig, from: SessionId, inode: InodeId, claim: LockClaim) -> Option<ErrorKind> {
-        let command = Box::new(rig.client(Op::Lock { inode, claim }, Vec::new()));
+        let command = Box::new(rig.client(Op::Lock { inode, claim, fencing: None }, Vec::new()));
         kind_of(rig.apply(Command::Qualified { qualifier: Qualifier::Reclaim { from }, command }))
     }
 
@@ -220,7 +220,7 @@ mod tests {
             let (mut rig, inode) = rig_with_file(RULES);
             let mount = mount_with(&mut rig, inode, held);
             expire(&mut rig, mount);
-            rig.op(Op::Lock { inode, claim: taken }).unwrap();
+            rig.op(Op::Lock { inode, claim: taken, fencing: None }).unwrap();
             rig.op(Op::CloseSession).unwrap();
             rig.open_session();
             assert_eq!(reclaim(&mut rig, mount, inode, shared), outcome, "{held:?}, then {taken:?}");
@@ -235,7 +235,7 @@ mod tests {
             rig.apply(Command::SetTrash(dfs_proto::msg::admin::Trash { keep_s, min_age_s: 0 })).unwrap();
             let kept = rig.create(InodeId::ROOT, "kept").inode;
             let mount = mount_with(&mut rig, inode, lock);
-            rig.op(Op::Lock { inode: kept, claim: lock }).unwrap();
+            rig.op(Op::Lock { inode: kept, claim: lock, fencing: None }).unwrap();
             expire(&mut rig, mount);
             rig.unlink(InodeId::ROOT, "file", (keep_s == 0).then_some(inode)).unwrap();
             assert_eq!([inode, kept].map(|inode| reclaim(&mut rig, mount, inode, lock)), [outcome, None]);
@@ -250,7 +250,7 @@ mod tests {
         expire(&mut rig, mount);
         assert_eq!(claims.map(|claim| reclaim(&mut rig, mount, inode, claim)), [None, None]);
         rig.open_session();
-        assert_eq!(kind_of(rig.op(Op::Lock { inode, claim: claims[1] })), Some(ErrorKind::WouldBlock));
+        assert_eq!(kind_of(rig.op(Op::Lock { inode, claim: claims[1], fencing: None })), Some(ErrorKind::WouldBlock));
     }
 
     #[test]

@@ -187,9 +187,7 @@ pub(crate) fn require_present(tx: &Tx<'_>, op: &Op, touched: &Touched<'_>) -> Re
     let Some(row) = tx.snapshots else { return Ok(()) };
     // Locks change nothing, and a clone from a snapshot changes only its destination.
     let changed: &[InodeId] = match op {
-        Op::Lock { .. } | Op::LockFenced { .. } | Op::Unlock { .. } | Op::RecordReads { .. } | Op::Release { .. } => {
-            &[]
-        }
+        Op::Lock { .. } | Op::Unlock { .. } | Op::RecordReads { .. } | Op::Release { .. } => &[],
         Op::CloneRange { inode, .. } => std::slice::from_ref(inode),
         _ => &touched.inodes,
     };

@@ -92,7 +92,7 @@ impl Guard {
 
     /// Group 0 issues the fencing tokens of `dfs lock`, also to a key that has no directory there.
     pub(super) fn asks_for_token(&self, view: &dyn View, op: &Op) -> Result<bool, Fault> {
-        let Op::LockFenced { inode: InodeId::ROOT, claim, .. } = op else { return Ok(false) };
+        let Op::Lock { inode: InodeId::ROOT, claim, fencing: Some(_) } = op else { return Ok(false) };
         let is_token = claim.mode == LockMode::Shared && [claim.range.first, claim.range.last] == [FENCING_BYTE; 2];
         Ok(is_token && self.in_first_group && is_foreign(view, self.root)?)
     }

@@ -54,7 +54,7 @@ impl Needs {
             | Op::Lease { inode, .. }
             | Op::Elided { directory: inode, .. } => Needs::writes([*inode]),
             Op::Open { inode, write, .. } => Needs { writes: *write, inodes: vec![*inode] },
-            Op::Lock { inode, .. } | Op::LockFenced { inode, .. } => Needs::reads([*inode]),
+            Op::Lock { inode, .. } => Needs::reads([*inode]),
             // These bring a grant for each file, and can name only chunks that are open for the session.
             Op::Commit { .. }
             | Op::Fallocate { .. }

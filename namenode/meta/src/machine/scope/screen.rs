@@ -73,7 +73,7 @@ fn check(view: &dyn View, key: NodeId, op: &Op) -> Result<(), Failure> {
             earlier.files.iter().try_for_each(|file| require_no_set_id(view, key, file.inode))
         }
         Op::BeginJournal { inode, chunk, .. } if *chunk != ChunkId::NONE => require_no_set_id(view, key, *inode),
-        Op::Lock { inode, .. } | Op::LockFenced { inode, .. } => require_openable(view, key, *inode),
+        Op::Lock { inode, .. } => require_openable(view, key, *inode),
         _ => Ok(()),
     }
 }

@@ -195,7 +195,7 @@ fn a_subtree_key_cannot_name_anything_outside_by_number() {
         rename(theirs, "secret", ours, "taken"),
         rename(ours, "file", theirs, "secret"),
         Op::Open { inode: secret, read: true, write: false },
-        Op::Lock { inode: secret, claim: LockClaim::DELEGATION },
+        Op::Lock { inode: secret, claim: LockClaim::DELEGATION, fencing: None },
         Op::Concat { inode: file, sources: vec![(theirs, name("secret"))] },
         Op::Concat { inode: secret, sources: vec![(ours, name("file"))] },
         Op::RemoveTree { parent: ROOT, name: name("theirs"), inode: theirs, skip_trash: true },
@@ -574,7 +574,7 @@ fn secrets_are_out_of_reach_and_rules_7_open_the_attributes_of_buckets() {
 fn a_mapped_key_locks_only_what_it_may_open_but_keeps_the_locks_that_it_has_granted() {
     let mut t = Tenants::new(user);
     let (file, secret) = (t.lookup(t.ours, "file").inode, t.lookup(t.theirs, "secret").inode);
-    let lock = |inode| Op::Lock { inode, claim: LockClaim::DELEGATION };
+    let lock = |inode| Op::Lock { inode, claim: LockClaim::DELEGATION, fencing: None };
     t.op(lock(file)).unwrap();
     for (inode, refusal) in [(file, None), (secret, DENIED)] {
         screen::screen(&t.rig.state, KEY, &lock(inode)).unwrap().unwrap();

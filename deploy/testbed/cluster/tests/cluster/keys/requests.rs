@@ -17,8 +17,8 @@ use dfs_proto::msg::history::{HistoryRequest, SnapshotChange};
 use dfs_proto::msg::keys::{KeyInfo, KeyRequest, Renewal, Scope};
 use dfs_proto::msg::listing::{KeyListing, KeyRange};
 use dfs_proto::msg::meta::{
-    FileCommit, FileRead, LockClaim, LockMode, LockOwner, LockRange, LockSpace, MetaRequest, NewNode, Op, Query,
-    RenameMode, Step,
+    Fencing, FileCommit, FileRead, LockClaim, LockMode, LockOwner, LockRange, LockSpace, MetaRequest, NewNode, Op,
+    Query, RenameMode, Step,
 };
 use dfs_proto::msg::node::{Heartbeat, NodeRequest};
 use dfs_proto::msg::placement::PlacementRequest;
@@ -275,10 +275,10 @@ fn ops(Scene { at, home, program, closed, .. }: &Scene) -> Rows<Op> {
         Writes: Batch { steps: steps(Op::SetAttr { inode, set: touch(), grant: None }) },
         Writes: Batch { steps: steps(Op::Commit { chunks: Vec::new(), files: commit(at), hashes: None }) },
         Never: Batch { steps: steps(Op::SetXattr { inode: ROOT, name: secret(), value: value(), mode }) },
-        Reads: Lock { inode, claim: CLAIM },
-        Reads: LockFenced { inode, claim: CLAIM },
-        OpensAsRoot: Lock { inode: *closed, claim: CLAIM },
-        OpensAsRoot: LockFenced { inode: *closed, claim: CLAIM },
+        Reads: Lock { inode, claim: CLAIM, fencing: None },
+        Reads: Lock { inode, claim: CLAIM, fencing: Some(Fencing) },
+        OpensAsRoot: Lock { inode: *closed, claim: CLAIM, fencing: None },
+        OpensAsRoot: Lock { inode: *closed, claim: CLAIM, fencing: Some(Fencing) },
         Allocates: AllocateChunks { count: 1, replication: 3, avoid: Vec::new() },
         Allocates: Reserve { count: 1 },
         Allocates: RenewLeases { holder: "test".into() },

@@ -1,4 +1,4 @@
-use dfs_proto::msg::meta::{Answer, LockMode, Op, Query};
+use dfs_proto::msg::meta::{Answer, Fencing, LockMode, Op, Query};
 
 use super::*;
 use crate::machine::command::Command;
@@ -12,7 +12,7 @@ fn claim(number: u64, first: u64, last: u64, mode: LockMode) -> LockClaim {
 
 fn lock_as(rig: &mut Rig, session: SessionId, inode: InodeId, claim: LockClaim) -> Option<ErrorKind> {
     rig.session = session;
-    kind_of(rig.op(Op::Lock { inode, claim }))
+    kind_of(rig.op(Op::Lock { inode, claim, fencing: None }))
 }
 
 fn unlock(rig: &mut Rig, inode: InodeId, claim: LockClaim) {
@@ -95,7 +95,8 @@ fn locks_go_with_their_inode() {
 fn a_late_duplicate_of_a_lock_does_not_lock_again() {
     let (mut rig, file, [a, _]) = rig();
     rig.session = a;
-    let command = rig.client(Op::Lock { inode: file, claim: claim(1, 0, 9, LockMode::Exclusive) }, Vec::new());
+    let command =
+        rig.client(Op::Lock { inode: file, claim: claim(1, 0, 9, LockMode::Exclusive), fencing: None }, Vec::new());
     rig.apply(command.clone()).unwrap();
     unlock(&mut rig, file, claim(1, 0, 9, LockMode::Exclusive));
     rig.apply(command).unwrap();
@@ -108,7 +109,7 @@ fn an_inode_has_a_bounded_number_of_locks_and_unlocking_works_at_the_bound() {
     rig.session = a;
     let nth = |n: u64| claim(1, n * 10, n * 10 + 4, LockMode::Shared);
     let bodies: Vec<_> = (0..LOCKS_PER_INODE_MAX as u64)
-        .map(|n| rig.client(Op::Lock { inode: file, claim: nth(n) }, Vec::new()))
+        .map(|n| rig.client(Op::Lock { inode: file, claim: nth(n), fencing: None }, Vec::new()))
         .collect();
     assert!(rig.apply_batch(bodies).iter().all(Result::is_ok));
     assert_eq!(lock_as(&mut rig, b, file, nth(0)), Some(ErrorKind::NoLocks));
@@ -178,7 +179,7 @@ fn locks_that_programs_have_already_are_taken_over_also_beyond_the_limit() {
     let nth = |n: u64| claim(1, n * 10, n * 10 + 4, LockMode::Shared);
     assert_eq!(lock_as(&mut rig, a, file, LockClaim::DELEGATION), None);
     let bodies: Vec<_> = (0..LOCKS_PER_INODE_MAX as u64)
-        .map(|n| rig.client(Op::Lock { inode: file, claim: nth(n) }, Vec::new()))
+        .map(|n| rig.client(Op::Lock { inode: file, claim: nth(n), fencing: None }, Vec::new()))
         .collect();
     assert!(rig.apply_batch(bodies).iter().all(Result::is_ok));
     unlock(&mut rig, file, LockClaim::DELEGATION);
@@ -191,11 +192,14 @@ fn fencing_tokens_grow_with_each_grant_across_files_and_sessions() {
     let exclusive = |number| claim(number, 0, 9, LockMode::Exclusive);
     for token in 1..=3 {
         let inode = rig.create(InodeId::ROOT, "lock").inode;
-        let request = rig.client(Op::LockFenced { inode, claim: exclusive(1) }, Vec::new());
+        let request = rig.client(Op::Lock { inode, claim: exclusive(1), fencing: Some(Fencing) }, Vec::new());
         for _attempt in 0..2 {
             assert_eq!(rig.apply(request.clone()), Ok(crate::machine::command::Reply::Op(OpReply::Fenced { token })));
         }
-        assert_eq!(kind_of(rig.op(Op::LockFenced { inode, claim: exclusive(2) })), Some(ErrorKind::WouldBlock));
+        assert_eq!(
+            kind_of(rig.op(Op::Lock { inode, claim: exclusive(2), fencing: Some(Fencing) })),
+            Some(ErrorKind::WouldBlock)
+        );
         rig.unlink(InodeId::ROOT, "lock", None).unwrap();
         rig.open_session();
     }
