@@ -112,7 +112,7 @@ impl Server {
         let mut audited = audit::Pending::of(&self.namenode, &request, &about);
         let reply = async {
             self.admit(connection, &request, &about)?;
-            if envelope.accepts_partial_lease && !matches!(request, MetaRequest::CachingQuery { .. }) {
+            if envelope.accepts_partial_lease && !matches!(request, MetaRequest::Query { cache_stream: Some(_), .. }) {
                 return Err(WireError::new(ErrorKind::Malformed, "only a watched query can accept a partial lease"));
             }
             if let Some(qualifier) = &envelope.qualifier {

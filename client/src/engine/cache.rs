@@ -465,11 +465,11 @@ impl Client {
                     return self.query(caller, query).await;
                 };
                 self.settle_doubt_soon(&session);
-                let request = MetaRequest::CachingQuery {
+                let request = MetaRequest::Query {
                     session: session.id(),
                     caller: caller.clone(),
                     query: query.clone(),
-                    cache_stream: cache_stream.number,
+                    cache_stream: Some(cache_stream.number),
                 };
                 let (PartialReply { reply, coverage: Coverage { crowded, parent } }, open) =
                     match self.send_caching_query(request, deadline).await {

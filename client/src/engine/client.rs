@@ -421,7 +421,7 @@ impl Client {
         query: Query,
         deadline: Deadline,
     ) -> Result<Answer> {
-        let request = MetaRequest::Query { session: session.id(), caller: caller.clone(), query };
+        let request = MetaRequest::Query { session: session.id(), caller: caller.clone(), query, cache_stream: None };
         let reply = self.group.call(&request, ATTEMPT, deadline).await?;
         expect_reply!(reply, MetaReply::Answer(answer) => answer, "Query")
     }

@@ -198,7 +198,12 @@ impl Handler for Seat {
             MetaRequest::PartialQuery { request } => *request,
             MetaRequest::LookupAndOpen { session, cache_stream, caller, parent, name } => {
                 opener = Some((session, caller.clone()));
-                MetaRequest::CachingQuery { session, caller, query: Query::Lookup { parent, name }, cache_stream }
+                MetaRequest::Query {
+                    session,
+                    caller,
+                    query: Query::Lookup { parent, name },
+                    cache_stream: Some(cache_stream),
+                }
             }
             MetaRequest::Migration(MigrationRequest::FindCopy(_)) => {
                 return drop(send.send(&Ok::<_, WireError>(ServiceReply::Migration(MigrationReply::Copy(None)))).await);
@@ -630,11 +635,11 @@ impl Namenode {
                 }
                 MetaReply::Mutated(reply)
             }
-            MetaRequest::CachingQuery { session, caller, query, .. } => {
+            MetaRequest::Query { session, caller, query, cache_stream: Some(_) } => {
                 let answer = self.answer_query(peer, session, &caller, query);
                 MetaReply::CacheableAnswer { answer, valid_ms: self.believed_ms.load(Ordering::SeqCst) }
             }
-            MetaRequest::Query { session, caller, query } => {
+            MetaRequest::Query { session, caller, query, cache_stream: None } => {
                 MetaReply::Answer(self.answer_query(peer, session, &caller, query)?)
             }
             MetaRequest::OpenCacheStream { .. } => {
@@ -678,7 +683,9 @@ impl Namenode {
     }
 
     fn summary_meets_delegation(&self, peer: PeerIdentity, request: &MetaRequest) -> bool {
-        let MetaRequest::Query { session, caller, query: query @ Query::Summarize { .. } } = request else {
+        let MetaRequest::Query { session, caller, query: query @ Query::Summarize { .. }, cache_stream: None } =
+            request
+        else {
             return false;
         };
         let (rows, asker) = (self.rows.lock(), Asker { caller, session: *session, holder: peer.id, now: now() });

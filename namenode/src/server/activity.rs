@@ -41,7 +41,7 @@ impl Pending {
             moved: Vec::new(),
         };
         match request {
-            MetaRequest::Query { session, query, .. } | MetaRequest::CachingQuery { session, query, .. } => {
+            MetaRequest::Query { session, query, .. } => {
                 let mut pending = new(*session);
                 pending.work.loads.push((query.inode(), OPERATION));
                 pending.parent =

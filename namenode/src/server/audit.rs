@@ -58,7 +58,7 @@ impl Pending {
             MetaRequest::Mutate { caller, op, .. } => {
                 (pending.uid, pending.acts) = (Some(caller.uid), audit::acts(op, caller.uid));
             }
-            MetaRequest::Query { caller, query, .. } | MetaRequest::CachingQuery { caller, query, .. } => {
+            MetaRequest::Query { caller, query, .. } => {
                 pending.uid = Some(caller.uid);
                 match query {
                     Query::Lookup { name, .. } => pending.name = Some(name.clone()),

@@ -129,7 +129,7 @@ pub fn of(request: &MetaRequest) -> Description {
         // `dfs_meta::scope` keeps these within the scope of a restricted key.
         MetaRequest::OpenSession { .. } => of_client("open session"),
         MetaRequest::Mutate { id, op, hadoop: None, .. } => of_mutation(&id.session, op),
-        MetaRequest::Query { session, query, .. } | MetaRequest::CachingQuery { session, query, .. } => Description {
+        MetaRequest::Query { session, query, .. } => Description {
             inode: query.inode(),
             is_query: true,
             label: Label::Fixed(events::of_query(query)),

@@ -78,10 +78,10 @@ pub async fn dispatch(
 ) -> Result<Reply, WireError> {
     let key = connection.peer().id;
     match request {
-        MetaRequest::Query { session, caller, query } => {
+        MetaRequest::Query { session, caller, query, cache_stream: None } => {
             client::query(namenode, key, session, caller, query).await.map(Reply::Meta)
         }
-        MetaRequest::CachingQuery { session, caller, query, cache_stream } => {
+        MetaRequest::Query { session, caller, query, cache_stream: Some(cache_stream) } => {
             let partial =
                 caching::caching_query(namenode, key, (session, cache_stream), caller, query, accepts_partial_lease)
                     .await?;
@@ -153,7 +153,6 @@ async fn carry_out(
         // `Server::handle` or `dispatch` serves these.
         MetaRequest::Qualified { .. }
         | MetaRequest::Query { .. }
-        | MetaRequest::CachingQuery { .. }
         | MetaRequest::PartialQuery { .. }
         | MetaRequest::LookupAndOpen { .. } => return Err(wrong_handler()),
         // `Server::handle` keeps the stream open.

@@ -42,7 +42,7 @@ pub fn check_restricted(
         }
     }
     match request {
-        MetaRequest::Query { session, query, .. } | MetaRequest::CachingQuery { session, query, .. } => {
+        MetaRequest::Query { session, query, .. } => {
             lease::require(namenode, key, Access::Query(*session, query))?;
         }
         // The writer of an open file sends it.

@@ -27,7 +27,7 @@ impl Server {
             return Err(wrong_handler());
         };
         let query = Query::Lookup { parent, name };
-        let lookup = MetaRequest::CachingQuery { session, caller: caller.clone(), query, cache_stream };
+        let lookup = MetaRequest::Query { session, caller: caller.clone(), query, cache_stream: Some(cache_stream) };
         let envelope = Envelope { qualifier: None, accepts_partial_lease: true };
         let Reply::Partial(lookup) = self.answer(connection, send, lookup, envelope, id).await? else {
             return Err(wrong_handler());
@@ -36,7 +36,7 @@ impl Server {
             // Without a lease the client could not keep the open.
             MetaReply::CacheableAnswer { answer: Ok(Answer::Attr(attr)), valid_ms: 1.. } if accesses::is_file(attr) => {
                 let query = Query::Open { inode: attr.inode, read: true, write: false };
-                self.try_open(connection, send, MetaRequest::Query { session, caller, query }).await
+                self.try_open(connection, send, MetaRequest::Query { session, caller, query, cache_stream: None }).await
             }
             _ => None,
         };

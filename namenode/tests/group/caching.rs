@@ -155,7 +155,12 @@ fn a_single_namenode_grants_a_cache_lease_and_honours_it_after_a_restart() {
         let (cache_stream, _answers, _invalidations) = reader.open_cache_stream(session).unwrap();
         let query = Query::Lookup { parent: InodeId::ROOT, name: Name::new("new").unwrap() };
         let asked = Moment::now();
-        match reader.ask_leader(&MetaRequest::CachingQuery { session, caller: Caller::ROOT, query, cache_stream }) {
+        match reader.ask_leader(&MetaRequest::Query {
+            session,
+            caller: Caller::ROOT,
+            query,
+            cache_stream: Some(cache_stream),
+        }) {
             Ok(MetaReply::CacheableAnswer { valid_ms: valid_ms @ 1.., .. }) => {
                 asked + Duration::from_millis(valid_ms.into())
             }
@@ -177,7 +182,8 @@ fn refused_while_another_believes(group: &Group, name: &str) -> Option<()> {
     let [believing, making, trying] = [&believer, &maker, &late].map(|client| client.open_session().session);
     let (cache_stream, _answers, mut invalidations) = believer.open_cache_stream(believing).ok()?;
     let query = Query::Lookup { parent: InodeId::ROOT, name: Name::new(name).unwrap() };
-    let request = MetaRequest::CachingQuery { session: believing, caller: Caller::ROOT, query, cache_stream };
+    let request =
+        MetaRequest::Query { session: believing, caller: Caller::ROOT, query, cache_stream: Some(cache_stream) };
     let asked = Moment::now();
     let Ok(MetaReply::CacheableAnswer { answer: Err(_), valid_ms: valid_ms @ 1.. }) = believer.ask_leader(&request)
     else {

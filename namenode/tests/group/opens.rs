@@ -168,7 +168,7 @@ fn a_removal_that_nobody_waits_for_any_more_still_keeps_others_from_opening_the_
         let refused = client.ask_for(leader, &remove, Duration::from_secs(30));
         assert!(matches!(&refused, Err(RpcError::Refused(error)) if error.kind == ErrorKind::Timeout), "{refused:?}");
         let query = Query::Open { inode: file, read: true, write: false };
-        let open = MetaRequest::Query { session: b.session, caller: Caller::ROOT, query };
+        let open = MetaRequest::Query { session: b.session, caller: Caller::ROOT, query, cache_stream: None };
         let answer = client.ask(leader, &open);
         assert!(matches!(answer, Err(RpcError::Timeout(_))), "it goes on as if there was no removal: {answer:?}");
     }

@@ -443,7 +443,7 @@ impl Client<'_> {
     }
 
     pub fn query(&self, session: SessionGrant, query: Query) -> Result<Answer, WireError> {
-        let request = MetaRequest::Query { session: session.session, caller: Caller::ROOT, query };
+        let request = MetaRequest::Query { session: session.session, caller: Caller::ROOT, query, cache_stream: None };
         self.ask_leader(&request).map(|reply| match reply {
             MetaReply::Answer(answer) => answer,
             other => panic!("{other:?}"),

@@ -140,7 +140,7 @@ impl Call for MetaRequest {
     }
 }
 
-/// A `CachingQuery` whose sender accepts a lease on a part of the answer.
+/// A `Query` with a cache stream, whose sender accepts a lease on a part of the answer.
 pub struct PartialQuery(pub MetaRequest);
 
 impl Call for PartialQuery {

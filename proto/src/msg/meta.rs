@@ -90,12 +90,16 @@ pub enum MetaRequest {
     ResumeCall { session: SessionId, call: CallAttempt } = 19,
 
     // Queries and caching.
-    /// A linearizable read.
-    Query { session: SessionId, caller: Caller, query: Query } = 3,
-    /// As `Query`, and registers the answer for invalidation on the session's cache stream `cache_stream`. Answered with
-    /// `MetaReply::CacheableAnswer`.
-    CachingQuery { session: SessionId, caller: Caller, query: Query, cache_stream: u64 } = 7,
-    /// A `CachingQuery` whose sender accepts a lease on a part of the answer. Reply: a `PartialReply`.
+    /// A linearizable read. Answered with `Answer`.
+    Query {
+        session: SessionId,
+        caller: Caller,
+        query: Query,
+        /// The leader registers the answer for invalidation on this stream, and replies with `CacheableAnswer` instead.
+        #[tag(7)]
+        cache_stream: Option<u64>,
+    } = 3,
+    /// A `Query` with a cache stream, whose sender accepts a lease on a part of the answer. Reply: a `PartialReply`.
     PartialQuery {
         #[serde(deserialize_with = "enclosed_request")]
         request: Box<MetaRequest>,
@@ -240,7 +244,7 @@ pub enum MetaReply {
     /// The lease is renewed. This leader is new, so the session must report its open files.
     Announce = 9,
     /// As `MutatedWithChanges`, with the current targets and directories of the names in the operation. The client may
-    /// cache them like an answer to `CachingQuery` with this `valid_ms`.
+    /// cache them like a `CacheableAnswer` with this `valid_ms`.
     MutatedWithEntries {
         reply: OpReply,
         changed: Vec<InodeId>,

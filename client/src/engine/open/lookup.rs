@@ -49,13 +49,14 @@ impl Drop for Unanswered<'_> {
 }
 
 impl Client {
-    /// Sends a `CachingQuery`. The caller caches the answer, and then passes the open, if any, to `keep_lookup_open`.
+    /// Sends a query with a cache stream. The caller caches the answer, and then passes the open, if any, to
+    /// `keep_lookup_open`.
     pub(crate) async fn send_caching_query(
         self: &Arc<Self>,
         request: MetaRequest,
         deadline: Deadline,
     ) -> Result<(PartialReply, Option<LookupOpen>), CallError> {
-        if let MetaRequest::CachingQuery { session, caller, query, cache_stream } = &request
+        if let MetaRequest::Query { session, caller, query, cache_stream: Some(cache_stream) } = &request
             && let Query::Lookup { parent, name } = query
             && parent.snapshot().is_none()
             && let Some(reports) = self.open_files.finished_reports()

@@ -45,7 +45,7 @@ impl Session<'_> {
     }
 
     fn query(&self, query: Query) -> Result<MetaReply, WireError> {
-        self.peer.meta(&MetaRequest::Query { session: self.id, caller: Caller::ROOT, query })
+        self.peer.meta(&MetaRequest::Query { session: self.id, caller: Caller::ROOT, query, cache_stream: None })
     }
 }
 

@@ -182,9 +182,9 @@ pub fn meta(scene: &Scene) -> Rows<MetaRequest> {
         Mutate => wrap(ops(scene), |op| {
             MetaRequest::Mutate { id: id(), acked_below: 0, caller: Caller::ROOT, op, cache_stream: Some(cache_stream), hadoop: None }
         }),
-        Query => wrap(queries(scene), |query| MetaRequest::Query { session, caller: Caller::ROOT, query }),
-        CachingQuery => wrap(queries(scene), |query| {
-            MetaRequest::CachingQuery { session, caller: Caller::ROOT, query, cache_stream }
+        Query => wrap(queries(scene), |query| MetaRequest::Query { session, caller: Caller::ROOT, query, cache_stream: None }),
+        Query => wrap(queries(scene), |query| {
+            MetaRequest::Query { session, caller: Caller::ROOT, query, cache_stream: Some(cache_stream) }
         }),
         Node => wrap(node(), MetaRequest::Node),
         Admin => wrap(admin(scene), MetaRequest::Admin),

@@ -89,7 +89,8 @@ impl Session<'_> {
     }
 
     fn query(&self, query: Query) -> Option<Answer> {
-        match self.peer.meta(&MetaRequest::Query { session: self.id, caller: Caller::ROOT, query }) {
+        match self.peer.meta(&MetaRequest::Query { session: self.id, caller: Caller::ROOT, query, cache_stream: None })
+        {
             Ok(MetaReply::Answer(answer)) => Some(answer),
             _ => None,
         }

@@ -81,7 +81,9 @@ fn revoking_a_namenode_ends_the_grants_of_restricted_keys_and_programs_keep_thei
     let peer = Peer::new(&Key::new(&bed, "reader", &["--read-only"]).0);
     let opened = peer.meta(&MetaRequest::OpenSession { description: "test".into() });
     let Ok(MetaReply::Session(opened)) = opened else { panic!("{opened:?}") };
-    let query = |query| peer.meta(&MetaRequest::Query { session: opened.session, caller: Caller::ROOT, query });
+    let query = |query| {
+        peer.meta(&MetaRequest::Query { session: opened.session, caller: Caller::ROOT, query, cache_stream: None })
+    };
     let inode = ["team", "sample"].into_iter().fold(InodeId::ROOT, |parent, name| {
         let found = query(Query::Lookup { parent, name: Name::new(name).unwrap() });
         let Ok(MetaReply::Answer(Answer::Attr(attr))) = found else { panic!("{found:?}") };

@@ -48,7 +48,7 @@ fn locate_with_own_grant(peer: &Peer, secret: &CapabilityKey) -> Option<ErrorKin
     let opened = peer.meta(&MetaRequest::OpenSession { description: "test".into() });
     let Ok(MetaReply::Session(opened)) = opened else { panic!("{opened:?}") };
     let session = opened.session;
-    let query = |query| peer.meta(&MetaRequest::Query { session, caller: Caller::ROOT, query });
+    let query = |query| peer.meta(&MetaRequest::Query { session, caller: Caller::ROOT, query, cache_stream: None });
     let found = query(Query::Lookup { parent: InodeId::ROOT, name: Name::new("sample").unwrap() });
     let Ok(MetaReply::Answer(Answer::Attr(attr))) = found else { panic!("{found:?}") };
     let grant = Grant::sign(secret, attr.inode, session, true, false);

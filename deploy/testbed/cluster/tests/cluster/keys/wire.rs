@@ -165,7 +165,9 @@ impl Peer {
         let AdminReply::Keys(KeyReply::Scope(scope)) = *scope else { panic!("no scope") };
         let opened = self.ask(MetaRequest::OpenSession { description: "test".into() }).await;
         let Ok(MetaReply::Session(grant)) = opened else { panic!("{opened:?}") };
-        let query = |query| self.ask(MetaRequest::Query { session: grant.session, caller: Caller::ROOT, query });
+        let query = |query| {
+            self.ask(MetaRequest::Query { session: grant.session, caller: Caller::ROOT, query, cache_stream: None })
+        };
         let mut inode = scope.root();
         for name in path {
             let found = query(Query::Lookup { parent: inode, name: Name::new(*name).unwrap() }).await;
