@@ -14,7 +14,7 @@ use crate::error::{Result, unexpected_answer};
 pub async fn resume_call(dfs: &Dfs, call: CallAttempt) -> Result<Option<OpReply>> {
     let request = |session| MetaRequest::ResumeCall { session, call };
     match dfs.client.call_in_session(request, ATTEMPT, dfs.client.deadline()).await? {
-        MetaReply::Mutated(reply) => Ok(Some(reply)),
+        MetaReply::Mutated { reply, changed: None } => Ok(Some(reply)),
         MetaReply::Done => Ok(None),
         _ => Err(unexpected_answer("ResumeCall")),
     }

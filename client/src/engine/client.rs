@@ -326,8 +326,8 @@ impl Client {
                 self.cache.anything_may_have_changed();
             }
             match answered.reply {
-                MetaReply::Mutated(reply) => Ok(reply),
-                MetaReply::MutatedWithChanges { reply, changed } => {
+                MetaReply::Mutated { reply, changed: None } => Ok(reply),
+                MetaReply::Mutated { reply, changed: Some(changed) } => {
                     if let Some(reads) = reads {
                         self.cache.reads_recorded(&reads);
                     } else {

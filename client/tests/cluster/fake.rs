@@ -633,7 +633,7 @@ impl Namenode {
                     *swallow -= 1;
                     return Ok(None);
                 }
-                MetaReply::Mutated(reply)
+                MetaReply::Mutated { reply, changed: None }
             }
             MetaRequest::Query { session, caller, query, cache_stream: Some(_) } => {
                 let answer = self.answer_query(peer, session, &caller, query);

@@ -114,11 +114,7 @@ impl Pending {
                     _ => None,
                 }
             }
-            Ok(
-                MetaReply::Mutated(reply)
-                | MetaReply::MutatedWithChanges { reply, .. }
-                | MetaReply::MutatedWithEntries { reply, .. },
-            ) => match reply {
+            Ok(MetaReply::Mutated { reply, .. } | MetaReply::MutatedWithEntries { reply, .. }) => match reply {
                 OpReply::Made { attr, .. } | OpReply::MadeDelegated { attr, .. } => Some(attr),
                 _ => None,
             },
@@ -255,7 +251,7 @@ mod tests {
     #[test]
     fn a_batch_counts_its_steps_and_only_a_successful_one_its_bytes() {
         let load = Load { operations: 6, requests: 1, latency_us: 30, read_bytes: 0, written_bytes: 700 };
-        assert_eq!(counted(Ok(MetaReply::Mutated(OpReply::Done))), Some((load, 1)));
+        assert_eq!(counted(Ok(MetaReply::Mutated { reply: OpReply::Done, changed: None })), Some((load, 1)));
         let refused = |kind| counted(Err(WireError::new(kind, "refused")));
         assert_eq!(refused(ErrorKind::Exists), Some((Load { written_bytes: 0, ..load }, 0)));
         assert_eq!(refused(ErrorKind::NotLeader), None);

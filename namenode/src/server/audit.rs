@@ -115,11 +115,7 @@ impl Pending {
                     _ => None,
                 }
             }
-            Ok(
-                MetaReply::Mutated(reply)
-                | MetaReply::MutatedWithChanges { reply, .. }
-                | MetaReply::MutatedWithEntries { reply, .. },
-            ) => {
+            Ok(MetaReply::Mutated { reply, .. } | MetaReply::MutatedWithEntries { reply, .. }) => {
                 self.complete(reply);
                 None
             }

@@ -141,7 +141,7 @@ pub async fn resume_call(
     let Reply::Op(reply) = namenode.propose(Command::ResumeCall(call)).await? else { return Ok(MetaReply::Done) };
     // The earlier attempt may still be waiting for its invalidations.
     namenode.cache_registry.all_settled().await;
-    Ok(MetaReply::Mutated(reply))
+    Ok(MetaReply::Mutated { reply, changed: None })
 }
 
 /// Performs a mutation exactly once, after recalling other sessions' delegations on the directories and files that it
@@ -206,7 +206,7 @@ async fn mutate_recalling(
 /// Whether the mutation changed nothing, so that its reply reveals other clients' changes. As with a query, the reply
 /// must wait until no cache has the older state.
 fn shows_what_was(outcome: &Result<MetaReply, WireError>) -> bool {
-    matches!(outcome, Err(_) | Ok(MetaReply::Mutated(OpReply::Made { created: false, .. })))
+    matches!(outcome, Err(_) | Ok(MetaReply::Mutated { reply: OpReply::Made { created: false, .. }, changed: None }))
 }
 
 /// The inodes that an operation names, and the targets of its names.
@@ -433,10 +433,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
     {
         return Ok(MetaReply::MutatedWithEntries { reply, changed, post_op, valid_ms });
     }
-    Ok(match changed.is_empty() {
-        true => MetaReply::Mutated(reply),
-        false => MetaReply::MutatedWithChanges { reply, changed },
-    })
+    Ok(MetaReply::Mutated { reply, changed: Some(changed).filter(|changed| !changed.is_empty()) })
 }
 
 /// Refuses changes that grow the state while a namenode's disk is nearly full. Changes that complete earlier work or

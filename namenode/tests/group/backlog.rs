@@ -44,7 +44,7 @@ fn a_large_node_in_maintenance_does_not_stop_the_repair_of_newer_chunks() {
                 hadoop: None,
             };
             let reply = client.ask_leader(&request).unwrap();
-            let MetaReply::Mutated(OpReply::Chunks(new)) = reply else { panic!("no chunks") };
+            let MetaReply::Mutated { reply: OpReply::Chunks(new), changed: None } = reply else { panic!("no chunks") };
             for at in new {
                 let replicas = at.replicas.iter().map(|replica| replica.node).collect();
                 chunks.push(ChunkCommit { chunk: at.chunk, epoch: at.epoch, len: 1, replicas, seal: true });

@@ -437,7 +437,7 @@ impl Client<'_> {
         let request =
             MetaRequest::Mutate { id, acked_below: 0, caller: Caller::ROOT, op, cache_stream: None, hadoop: None };
         self.ask_leader(&request).map(|reply| match reply {
-            MetaReply::Mutated(reply) => reply,
+            MetaReply::Mutated { reply, changed: None } => reply,
             other => panic!("{other:?}"),
         })
     }

@@ -224,7 +224,12 @@ fn enclosed_request<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Box<Me
 pub enum MetaReply {
     Done = 0,
     Session(SessionGrant) = 1,
-    Mutated(OpReply) = 2,
+    Mutated {
+        reply: OpReply,
+        /// The changed inodes that the session has cached, if any. The session gets no other invalidation for them.
+        #[tag(7)]
+        changed: Option<Vec<InodeId>>,
+    } = 2,
     Answer(Answer) = 3,
     Node(node::NodeReply) = 4,
     Admin(Box<admin::AdminReply>) = 5,
@@ -235,15 +240,9 @@ pub enum MetaReply {
         /// unless it is invalidated. With 0, the client must not cache this answer.
         valid_ms: u32,
     } = 6,
-    /// As `Mutated`, if the mutation changed inodes that the session has cached. The session gets no other invalidation
-    /// for them.
-    MutatedWithChanges {
-        reply: OpReply,
-        changed: Vec<InodeId>,
-    } = 7,
     /// The lease is renewed. This leader is new, so the session must report its open files.
     Announce = 9,
-    /// As `MutatedWithChanges`, with the current targets and directories of the names in the operation. The client may
+    /// As `Mutated`, with the current targets and directories of the names in the operation. The client may
     /// cache them like a `CacheableAnswer` with this `valid_ms`.
     MutatedWithEntries {
         reply: OpReply,

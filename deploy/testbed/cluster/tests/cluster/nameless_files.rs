@@ -39,7 +39,7 @@ impl Session<'_> {
             cache_stream: None,
             hadoop: None,
         }) {
-            Ok(MetaReply::Mutated(reply) | MetaReply::MutatedWithChanges { reply, .. }) => reply,
+            Ok(MetaReply::Mutated { reply, .. }) => reply,
             other => panic!("{other:?}"),
         }
     }
