@@ -10,7 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dfs_client::{ClusterConfig, Dfs, NodeAddr, Options, TlsFiles};
 use dfs_meta::inspect::query::{self, Asker};
-use dfs_meta::machine::command::{Command, HolderChange, Reply, StampedCommand};
+use dfs_meta::machine::command::{Command, HolderChange, Openers, Reply, StampedCommand};
 use dfs_meta::state::extents::ExtentSet;
 use dfs_meta::state::rows::{self, ChunkRow};
 use dfs_meta::{MemoryView, apply};
@@ -749,8 +749,8 @@ impl Namenode {
         match name {
             Some((parent, name)) => {
                 let expected = rows::dentry(&*self.rows.lock(), parent, name).unwrap().map(|entry| entry.inode);
-                let holders = vec![id.session];
-                Command::Removal { id, acked_below, caller, op, expected, holders, undecided: false }
+                let openers = Openers { expected, holders: vec![id.session], undecided: false };
+                Command::Removal { id, acked_below, caller, op, openers }
             }
             None => Command::Client { id, acked_below, caller, op, placement },
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use dfs_meta::inspect::moves::MoveCount;
 use dfs_meta::inspect::query::{self, Asker};
+use dfs_meta::machine::command::Openers;
 use dfs_meta::machine::delegated::{self, Touched};
 use dfs_meta::machine::effects::Effects;
 use dfs_meta::machine::hadoop::for_hadoop;
@@ -363,11 +364,9 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
             let (guard, Knowledge { mut holders, undecided }) = namenode.opens.remove(name, expected);
             // Most other sessions close the file within its grace period. The leader records the rest afterwards.
             holders.retain(|holder| !has_grace || *holder == id.session);
-            let undecided = undecided || has_grace;
             let removal = opens::Removal::new(namenode, guard, expected, holders.clone());
-            let command =
-                Command::Removal { id, acked_below, caller: caller.clone(), op, expected, holders, undecided };
-            (Some(Box::new(removal)), command)
+            let openers = Openers { expected, holders, undecided: undecided || has_grace };
+            (Some(Box::new(removal)), Command::Removal { id, acked_below, caller: caller.clone(), op, openers })
         }
         None => {
             let kept = making.clone().map(|making| Box::new(making) as Kept).or(delegating);

@@ -31,23 +31,10 @@ pub(crate) struct Client<'a> {
     pub session: SessionId,
     pub caller: &'a Caller,
     pub now: Timestamp,
-    pub knowledge: Option<Knowledge<'a>>,
+    pub knowledge: Option<&'a Openers>,
     /// The reserved inode number that the session has chosen for the inode that this operation creates.
     pub chosen: Option<InodeId>,
     pub qualifier: Option<&'a Qualifier>,
-}
-
-/// What the leader knew about the sessions that have open a file whose name is being removed.
-#[derive(Clone, Copy)]
-pub(crate) struct Knowledge<'a> {
-    pub expected: Option<InodeId>,
-    pub holders: &'a [SessionId],
-    pub undecided: bool,
-}
-
-impl Knowledge<'_> {
-    /// The leader determines afterwards which sessions have the file open.
-    pub const UNDECIDED: Knowledge<'static> = Knowledge { expected: None, holders: &[], undecided: true };
 }
 
 /// Applies a batch of commands. Later commands see the effects of earlier ones. A refused command changes nothing. A
@@ -77,18 +64,13 @@ fn apply_one(tx: &mut Tx<'_>, stamped: &StampedCommand) -> Result<Outcome, Fault
             let outcome = once(tx, *id, *acked_below, commits_data(op), |tx| operate(tx, &client, op, placement))?;
             Ok(outcome.map(Reply::Op))
         }
-        Command::Removal { id, acked_below, caller, op, expected, holders, undecided } => {
-            let knowledge = Some(Knowledge { expected: *expected, holders, undecided: *undecided });
-            let client = Client { session: id.session, caller, now, knowledge, chosen: None, qualifier };
+        Command::Removal { id, acked_below, caller, op, openers } => {
+            let client = Client { session: id.session, caller, now, knowledge: Some(openers), chosen: None, qualifier };
             let outcome = once(tx, *id, *acked_below, false, |tx| operate(tx, &client, op, &[]))?;
             Ok(outcome.map(Reply::Op))
         }
         Command::Hadoop { id, acked_below, caller, op, openers, call } => {
-            let knowledge = openers.as_ref().map(|Openers { expected, holders, undecided }| Knowledge {
-                expected: *expected,
-                holders,
-                undecided: *undecided,
-            });
+            let knowledge = openers.as_ref();
             let client = Client { session: id.session, caller, now, knowledge, chosen: None, qualifier };
             let outcome = once(tx, *id, *acked_below, false, |tx| {
                 hadoop::mutate(tx, op, *call, |tx| operate(tx, &client, op, &[]))

@@ -93,17 +93,7 @@ pub enum Command {
     } = 2,
     /// A client's mutation that can remove an inode's last name, with what the leader knows about open files. Otherwise
     /// as `Client`. Reply: `Op`.
-    Removal {
-        id: RequestId,
-        acked_below: u64,
-        caller: Caller,
-        op: Op,
-        /// The inode that had the name when the leader checked. `holders` are the sessions that had it open.
-        expected: Option<InodeId>,
-        holders: Vec<SessionId>,
-        /// Other sessions may have it open too.
-        undecided: bool,
-    } = 9,
+    Removal { id: RequestId, acked_below: u64, caller: Caller, op: Op, openers: Openers } = 9,
     /// As `Client`, or with `openers` as `Removal`, for a Hadoop client (`crate::machine::hadoop`). Reply: `Op`.
     Hadoop {
         id: RequestId,
@@ -281,12 +271,19 @@ pub enum Command {
     Migration(Box<super::migration::MigrationCommand>) = [44, 7, 17],
 }
 
-/// Which sessions have open the file that may lose its name. The fields are those of `Command::Removal`.
+/// What the leader knew about the sessions that have open a file whose name is being removed.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct Openers {
+    /// The inode that had the name when the leader checked. `holders` are the sessions that had it open.
     pub expected: Option<InodeId>,
     pub holders: Vec<SessionId>,
+    /// Other sessions may have it open too.
     pub undecided: bool,
+}
+
+impl Openers {
+    /// The leader determines afterwards which sessions have the file open.
+    pub(crate) const UNDECIDED: &'static Openers = &Openers { expected: None, holders: Vec::new(), undecided: true };
 }
 
 /// An entry of a detached tree, as the leader saw it.

@@ -5,7 +5,7 @@ use dfs_proto::ErrorKind;
 use dfs_proto::msg::hadoop::{CallAttempt, Part};
 use dfs_proto::msg::meta::{Op, OpReply};
 
-use crate::machine::command::{Command, Openers, Reply};
+use crate::machine::command::{Command, Reply};
 use crate::machine::rules;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::state::rows::{CallQueueRow, CallRow, QueuedCallRow};
@@ -24,14 +24,9 @@ pub fn for_hadoop(command: Command, call: Option<CallAttempt>) -> Command {
         Command::Client { id, acked_below, caller, op, placement: _ } => {
             Command::Hadoop { id, acked_below, caller, op, openers: None, call }
         }
-        Command::Removal { id, acked_below, caller, op, expected, holders, undecided } => Command::Hadoop {
-            id,
-            acked_below,
-            caller,
-            op,
-            openers: Some(Openers { expected, holders, undecided }),
-            call,
-        },
+        Command::Removal { id, acked_below, caller, op, openers } => {
+            Command::Hadoop { id, acked_below, caller, op, openers: Some(openers), call }
+        }
         other => other,
     }
 }

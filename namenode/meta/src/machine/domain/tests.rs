@@ -14,7 +14,7 @@ use dfs_proto::{Caller, SetAttr, WireError};
 
 use super::*;
 use crate::inspect::query::domains::{effective_policy, list};
-use crate::machine::command::{Command, HolderChange};
+use crate::machine::command::{Command, HolderChange, Openers};
 use crate::state::view::Change;
 use crate::testing::{Rig, kind_of, mkdir, name};
 
@@ -347,8 +347,8 @@ fn a_removed_file_counts_only_once_a_session_is_known_to_hold_it() {
         let inode = rig.write_new(team, "f", 10);
         let op = Op::Unlink { parent: team, name: name("f"), hold: None };
         let Command::Client { id, acked_below, caller, op, .. } = rig.client(op, Vec::new()) else { panic!() };
-        let (expected, holders) = (Some(inode), Vec::new());
-        rig.apply(Command::Removal { id, acked_below, caller, op, expected, holders, undecided: true }).unwrap();
+        let openers = Openers { expected: Some(inode), holders: Vec::new(), undecided: true };
+        rig.apply(Command::Removal { id, acked_below, caller, op, openers }).unwrap();
         assert_eq!(used(&rig, team), undecided_usage);
         let change = HolderChange { inode, leave: vec![rows::UNDECIDED], join: vec![rig.session] };
         rig.apply(Command::Holders { changes: vec![change] }).unwrap();

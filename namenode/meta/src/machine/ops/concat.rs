@@ -7,7 +7,8 @@ use dfs_proto::msg::gateway::Condition;
 use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{ErrorKind, Extent, FileKind, InodeId, Name};
 
-use crate::machine::apply::{Client, Knowledge};
+use crate::machine::apply::Client;
+use crate::machine::command::Openers;
 use crate::machine::ops::{fallocate, lease, unlink};
 use crate::machine::permission::{self, EXECUTE, READ, WRITE};
 use crate::machine::tx::{Failure, Tx, refuse};
@@ -43,7 +44,7 @@ pub(crate) fn apply(
     tx.put(InodeRow::key(inode), &row)?;
 
     // The data of the sources lives on in the target, so the trash need not keep them.
-    let remover = Client { knowledge: Some(Knowledge::UNDECIDED), ..*client };
+    let remover = Client { knowledge: Some(Openers::UNDECIDED), ..*client };
     for (parent, name) in sources {
         unlink::apply_if(tx, &remover, *parent, name, Condition::Any, true)?;
     }

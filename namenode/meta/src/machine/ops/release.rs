@@ -52,7 +52,7 @@ mod tests {
     use dfs_proto::msg::meta::Op;
 
     use super::*;
-    use crate::machine::command::Command;
+    use crate::machine::command::{Command, Openers};
     use crate::state::rows::{self, RECLAIM_QUEUE, UNDECIDED};
     use crate::testing::{Rig, kind_of, name};
     use dfs_proto::SessionId;
@@ -61,8 +61,8 @@ mod tests {
     fn remove(rig: &mut Rig, text: &str, expected: InodeId, holders: &[SessionId], undecided: bool) {
         let op = Op::Unlink { parent: InodeId::ROOT, name: name(text), hold: None };
         let Command::Client { id, acked_below, caller, op, .. } = rig.client(op, Vec::new()) else { panic!() };
-        let (expected, holders) = (Some(expected), holders.to_vec());
-        rig.apply(Command::Removal { id, acked_below, caller, op, expected, holders, undecided }).unwrap();
+        let openers = Openers { expected: Some(expected), holders: holders.to_vec(), undecided };
+        rig.apply(Command::Removal { id, acked_below, caller, op, openers }).unwrap();
     }
 
     fn change(rig: &mut Rig, inode: InodeId, leave: &[SessionId], join: &[SessionId]) {

@@ -6,8 +6,8 @@ use dfs_proto::msg::gateway::Condition;
 use dfs_proto::msg::meta::OpReply;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name, Timestamp};
 
-use crate::machine::apply::{Client, Knowledge};
-use crate::machine::command::Pruned;
+use crate::machine::apply::Client;
+use crate::machine::command::{Openers, Pruned};
 use crate::machine::delegated::{self, Touched};
 use crate::machine::history::{snapshottable, tombstones};
 use crate::machine::ops::{rmdir, trash, unlink};
@@ -132,7 +132,7 @@ fn remove(tx: &mut Tx<'_>, now: Timestamp, removal: &RemovalRow, pruned: &Pruned
     }
     if entry.kind != FileKind::Directory {
         current_versions::require_removable(tx.view(), RECLAIM_QUEUE, parent, name)?;
-        let knowledge = pruned.open.then_some(Knowledge::UNDECIDED);
+        let knowledge = pruned.open.then_some(Openers::UNDECIDED);
         let client =
             Client { session: RECLAIM_QUEUE, caller: &removal.caller, now, knowledge, chosen: None, qualifier: None };
         let keeping = keeping(removal.skip_trash);

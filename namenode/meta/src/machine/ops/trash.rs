@@ -11,7 +11,8 @@ use dfs_proto::trash::{DIRECTORY, Removed};
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name, Timestamp};
 
 pub(crate) use self::keep::{Keeping, forget, has_kept_entries, is_old_enough, keep, record_bypassed, record_kept};
-use crate::machine::apply::{Client, Knowledge};
+use crate::machine::apply::Client;
+use crate::machine::command::Openers;
 use crate::machine::delegated::{self, Touched};
 use crate::machine::ops::rmdir;
 use crate::machine::tx::{Failure, Tx, refuse};
@@ -70,7 +71,7 @@ pub(crate) fn require_outside(tx: &Tx<'_>, parent: InodeId, row: &InodeRow) -> R
 pub(crate) fn empty(tx: &mut Tx<'_>, now: Timestamp, entries: &[(InodeId, Name)]) -> Result<(), Failure> {
     let Some(trash) = directory(tx) else { return Ok(()) };
     // The leader decides afterwards which sessions have these files open.
-    let knowledge = Some(Knowledge::UNDECIDED);
+    let knowledge = Some(Openers::UNDECIDED);
     let client =
         Client { session: RECLAIM_QUEUE, caller: &Caller::ROOT, now, knowledge, chosen: None, qualifier: None };
     for (parent, name) in entries.iter().take(TRASH_EMPTIED_MAX) {

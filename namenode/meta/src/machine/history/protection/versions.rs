@@ -7,7 +7,8 @@ use dfs_proto::msg::protection::LEGAL_HOLD;
 use dfs_proto::{Caller, ErrorKind, InodeId, XattrValue, codec};
 
 use super::{unlock, update};
-use crate::machine::apply::{Client, Knowledge};
+use crate::machine::apply::Client;
+use crate::machine::command::Openers;
 use crate::machine::delegated::{self, Touched};
 use crate::machine::locked::{is_version, require_unlocked};
 use crate::machine::ops::unlink;
@@ -42,7 +43,7 @@ pub(crate) fn delete<'v>(
         if !delegated::in_the_way(tx.view(), client.session, &touched)?.is_empty() {
             return Err(refuse(ErrorKind::Stale, "the bucket's history is delegated"));
         }
-        let root = Client { caller: &Caller::ROOT, knowledge: Some(Knowledge::UNDECIDED), qualifier: None, ..*client };
+        let root = Client { caller: &Caller::ROOT, knowledge: Some(Openers::UNDECIDED), qualifier: None, ..*client };
         unlink::apply_if(tx, &root, parent, &name, Condition::Any, true)?;
     }
     Ok(reply)
