@@ -163,7 +163,7 @@ impl Handler for Server {
             MetaRequest::Qualified { qualifier, request } => {
                 (*request, Envelope { qualifier: Some(qualifier), accepts_partial_lease: false })
             }
-            MetaRequest::PartialQuery { request } => {
+            MetaRequest::PartialQuery { request, .. } => {
                 (*request, Envelope { qualifier: None, accepts_partial_lease: true })
             }
             MetaRequest::LookupAndOpen { .. } => {
@@ -174,7 +174,7 @@ impl Handler for Server {
         };
         let stream = match request {
             MetaRequest::TokenStream { session } => Some(Stream::Tokens(session)),
-            MetaRequest::OpenCacheStream { session } => Some(Stream::Watch(session)),
+            MetaRequest::OpenCacheStream { session, .. } => Some(Stream::Watch(session)),
             _ => None,
         };
         let reply = self.answer(connection, &mut send, request, envelope, id).await;

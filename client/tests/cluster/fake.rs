@@ -195,8 +195,8 @@ impl Handler for Seat {
         let mut opener = None;
         let Ok(request) = recv.recv::<MetaRequest>().await else { return };
         let request = match request {
-            MetaRequest::PartialQuery { request } => *request,
-            MetaRequest::LookupAndOpen { session, cache_stream, caller, parent, name } => {
+            MetaRequest::PartialQuery { request, .. } => *request,
+            MetaRequest::LookupAndOpen { session, cache_stream, caller, parent, name, .. } => {
                 opener = Some((session, caller.clone()));
                 MetaRequest::Query {
                     session,
@@ -205,10 +205,13 @@ impl Handler for Seat {
                     cache_stream: Some(cache_stream),
                 }
             }
-            MetaRequest::Migration(MigrationRequest::FindCopy(_)) => {
+            MetaRequest::Migration { 0: MigrationRequest::FindCopy(_), .. } => {
                 return drop(send.send(&Ok::<_, WireError>(ServiceReply::Migration(MigrationReply::Copy(None)))).await);
             }
-            MetaRequest::Clients(_) | MetaRequest::Migration(_) | MetaRequest::Paths(_) | MetaRequest::Rates { .. } => {
+            MetaRequest::Clients { .. }
+            | MetaRequest::Migration { .. }
+            | MetaRequest::Paths { .. }
+            | MetaRequest::Rates { .. } => {
                 let refusal = WireError::new(ErrorKind::NotSupported, "the fake namenode does not serve this request");
                 return drop(send.send(&Err::<MetaReply, _>(refusal)).await);
             }
@@ -221,18 +224,18 @@ impl Handler for Seat {
                 }
                 _ => return,
             },
-            MetaRequest::MountState(_)
+            MetaRequest::MountState { .. }
             | MetaRequest::SettleMount { .. }
-            | MetaRequest::UnsettledMounts
+            | MetaRequest::UnsettledMounts { .. }
             | MetaRequest::TokenStream { .. }
             | MetaRequest::ClaimTokens { .. }
             | MetaRequest::AnnounceSize { .. }
             | MetaRequest::Quota { .. }
             | MetaRequest::Protection { .. }
             | MetaRequest::KeyGroups { .. }
-            | MetaRequest::Groups(_)
-            | MetaRequest::Junctions(_)
-            | MetaRequest::Time => return,
+            | MetaRequest::Groups { .. }
+            | MetaRequest::Junctions { .. }
+            | MetaRequest::Time { .. } => return,
             other => other,
         };
         let group = self.namenode.group.lock().clone();

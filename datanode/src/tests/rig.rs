@@ -560,10 +560,10 @@ impl Namenode {
     /// `None` for a request that the script does not cover.
     fn answer_other(&self, request: MetaRequest) -> Option<Result<ServiceReply, WireError>> {
         Some(Ok(match request {
-            MetaRequest::Forming if !self.script.lock().is_formed => {
+            MetaRequest::Forming { .. } if !self.script.lock().is_formed => {
                 return Some(Err(WireError::new(ErrorKind::NotFound, "there is no cluster")));
             }
-            MetaRequest::Forming => {
+            MetaRequest::Forming { .. } => {
                 ServiceReply::Forming(Forming { at: Timestamp::default(), is_upgraded: true, is_finalized: true })
             }
             MetaRequest::NewestBackup { .. } => {
@@ -572,11 +572,11 @@ impl Namenode {
                 heard.heartbeats_until_obeyed.get_or_insert(heartbeats);
                 ServiceReply::NewestBackup { backup: None, in_safe_mode: false }
             }
-            MetaRequest::Paths(_) => {
+            MetaRequest::Paths { .. } => {
                 self.heard.lock().has_path_report = true;
                 ServiceReply::Paths(dfs_proto::msg::reachability::PathReply::Done)
             }
-            MetaRequest::ConfirmedKeys => ServiceReply::ConfirmedKeys(self.script.lock().confirmed.clone()),
+            MetaRequest::ConfirmedKeys { .. } => ServiceReply::ConfirmedKeys(self.script.lock().confirmed.clone()),
             MetaRequest::VerifyCapability(_) => return Some(Err(WireError::new(ErrorKind::Forbidden, NOT_VERIFIED))),
             _ => return None,
         }))

@@ -176,7 +176,7 @@ pub fn of(request: &MetaRequest) -> Description {
         MetaRequest::Admin(request) => Description { label: Label::Fixed(&events::ADMIN), ..of_admin(request) },
         // The server takes the enclosed request out, and describes that.
         MetaRequest::Qualified { .. } | MetaRequest::PartialQuery { .. } => Description::of("envelope", &[]),
-        MetaRequest::Forming => unaudited("forming", &[Role::Datanode]),
+        MetaRequest::Forming { .. } => unaudited("forming", &[Role::Datanode]),
         MetaRequest::NewestBackup { .. } => unaudited("newest_backup", &[Role::Datanode, Role::Admin]),
         MetaRequest::KnownRevocations(_) | MetaRequest::KnownConfirmations(_) => {
             unaudited("revocations", &[Role::Datanode])
@@ -189,10 +189,12 @@ pub fn of(request: &MetaRequest) -> Description {
             is_audited: matches!(request, QuotaRequest::RestoreSettings { .. }),
             ..of_mounts("quota")
         },
-        MetaRequest::Compression(CompressionRequest::Report(_)) => unaudited("compression", &[Role::Datanode]),
-        MetaRequest::Compression(CompressionRequest::Total) => unaudited("compression", USERS),
+        MetaRequest::Compression { 0: CompressionRequest::Report(_), .. } => {
+            unaudited("compression", &[Role::Datanode])
+        }
+        MetaRequest::Compression { 0: CompressionRequest::Total, .. } => unaudited("compression", USERS),
         MetaRequest::Check { .. } => Description { deadline: SCAN_DEADLINE, ..unaudited("fsck", USERS) },
-        MetaRequest::Groups(request) => Description {
+        MetaRequest::Groups { 0: request, .. } => Description {
             allows_restricted_keys: matches!(
                 request,
                 GroupsRequest::OfKey | GroupsRequest::List | GroupsRequest::Removed
@@ -200,12 +202,12 @@ pub fn of(request: &MetaRequest) -> Description {
             is_audited: matches!(request, GroupsRequest::Add(_) | GroupsRequest::Remove { .. }),
             ..Description::of("groups", super::groups::roles(request))
         },
-        MetaRequest::Junctions(request) => Description {
+        MetaRequest::Junctions { 0: request, .. } => Description {
             allows_restricted_keys: true,
             is_audited: super::junctions::is_audited(request),
             ..Description::of("junctions", super::junctions::roles(request))
         },
-        MetaRequest::Paths(request) => Description {
+        MetaRequest::Paths { 0: request, .. } => Description {
             allows_restricted_keys: matches!(request, PathRequest::Addresses(_) | PathRequest::Attempt { .. }),
             ..unaudited("paths", super::reachability::roles(request))
         },
@@ -215,42 +217,47 @@ pub fn of(request: &MetaRequest) -> Description {
         MetaRequest::Protection { request, .. } => {
             Description { is_audited: matches!(request, ProtectionRequest::Change(_)), ..of_mounts("protection") }
         }
-        MetaRequest::Blame { from } => Description { is_audited: from.is_none(), ..Description::of("blame", ADMINS) },
-        MetaRequest::Rates(RateRequest::Change(_)) => Description::of("limit", ADMINS),
-        MetaRequest::Rates(request) => Description {
+        MetaRequest::Blame { from, .. } => {
+            Description { is_audited: from.is_none(), ..Description::of("blame", ADMINS) }
+        }
+        MetaRequest::Rates { 0: RateRequest::Change(_), .. } => Description::of("limit", ADMINS),
+        MetaRequest::Rates { 0: request, .. } => Description {
             allows_restricted_keys: !matches!(request, RateRequest::List | RateRequest::Users),
             ..of_mounts("rates")
         },
         MetaRequest::RegisterUserKey { .. } => Description::of("keys", ADMINS),
         MetaRequest::KeyGroups { .. } => of_mounts("keys"),
         MetaRequest::OpenHistory { .. } => Description::of("open history", ADMINS),
-        MetaRequest::MountState(state) => Description { session: Some(state.session), ..of_mounts("mount_state") },
+        MetaRequest::MountState { 0: state, .. } => {
+            Description { session: Some(state.session), ..of_mounts("mount_state") }
+        }
         MetaRequest::SettleMount { .. } => Description { is_audited: true, ..of_mounts("settle_mount") },
-        MetaRequest::ConfirmedKeys => Description { roles: USERS_AND_DATANODES, ..of_mounts("keys") },
+        MetaRequest::ConfirmedKeys { .. } => Description { roles: USERS_AND_DATANODES, ..of_mounts("keys") },
         MetaRequest::ConfirmKeys(_) => Description::of("confirm", ADMINS),
-        MetaRequest::Migration(MigrationRequest::DeclareRoot { session, .. }) => {
+        MetaRequest::Migration { 0: MigrationRequest::DeclareRoot { session, .. }, .. } => {
             Description { session: Some(*session), ..of_mounts("mount_state") }
         }
-        MetaRequest::Migration(
-            MigrationRequest::ListWriters { session, .. } | MigrationRequest::ReportReaders { session, .. },
-        ) => Description { session: Some(*session), ..of_mounts("inquiry") },
-        MetaRequest::Migration(MigrationRequest::FindCopy(_) | MigrationRequest::FindCopies(_)) => {
+        MetaRequest::Migration {
+            0: MigrationRequest::ListWriters { session, .. } | MigrationRequest::ReportReaders { session, .. },
+            ..
+        } => Description { session: Some(*session), ..of_mounts("inquiry") },
+        MetaRequest::Migration { 0: MigrationRequest::FindCopy(_) | MigrationRequest::FindCopies(_), .. } => {
             of_mounts("mount_state")
         }
-        MetaRequest::Migration(request) => Description {
+        MetaRequest::Migration { 0: request, .. } => Description {
             is_audited: matches!(
                 request,
                 MigrationRequest::Pause(_) | MigrationRequest::Switch(_) | MigrationRequest::Configure { .. }
             ),
             ..Description::of("migration", ADMINS)
         },
-        MetaRequest::UnsettledMounts => of_mounts("unsettled_mounts"),
-        MetaRequest::Time => of_mounts("time"),
+        MetaRequest::UnsettledMounts { .. } => of_mounts("unsettled_mounts"),
+        MetaRequest::Time { .. } => of_mounts("time"),
         MetaRequest::FileSystems(_) => unaudited("file_systems", &[Role::Datanode]),
-        MetaRequest::Duplicates | MetaRequest::DiskSpace => {
+        MetaRequest::Duplicates { .. } | MetaRequest::DiskSpace { .. } => {
             Description { roles: USERS_AND_DATANODES, ..of_mounts("status") }
         }
-        MetaRequest::Clients(request) => match request {
+        MetaRequest::Clients { 0: request, .. } => match request {
             ClientsRequest::Locks { .. } => Description { allows_restricted_keys: false, ..of_mounts("locks") },
             ClientsRequest::Evict { .. } => Description::of("evict", ADMINS),
             ClientsRequest::ReportLocks { session, .. } | ClientsRequest::Flushed { session } => {
@@ -260,7 +267,7 @@ pub fn of(request: &MetaRequest) -> Description {
         },
         // `lookup_and_open` admits each of its two queries by the description of that query.
         MetaRequest::LookupAndOpen { session, .. } => Description { session: Some(*session), ..of_mounts("query") },
-        MetaRequest::OpenCacheStream { session } => Description { session: Some(*session), ..of_mounts("watch") },
+        MetaRequest::OpenCacheStream { session, .. } => Description { session: Some(*session), ..of_mounts("watch") },
         MetaRequest::TokenStream { session }
         | MetaRequest::ClaimTokens { session, .. }
         | MetaRequest::AnnounceSize { session, .. } => Description { session: Some(*session), ..of_mounts("tokens") },

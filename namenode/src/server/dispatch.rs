@@ -132,13 +132,13 @@ async fn carry_out(
             activity::reads_reported(namenode, connection, session, report).await?.into()
         }
         MetaRequest::ReportLoss { session, report } => losses::reported(namenode, key, session, report).await?.into(),
-        MetaRequest::MountState(state) => losses::state_reported(namenode, state).await?.into(),
+        MetaRequest::MountState { 0: state, .. } => losses::state_reported(namenode, state).await?.into(),
         MetaRequest::SettleMount { session } => losses::settle(namenode, key, session).await?.into(),
-        MetaRequest::UnsettledMounts => losses::count_unsettled(namenode).await?.into(),
-        MetaRequest::Clients(request) => {
+        MetaRequest::UnsettledMounts { .. } => losses::count_unsettled(namenode).await?.into(),
+        MetaRequest::Clients { 0: request, .. } => {
             ServiceReply::Clients(Box::pin(clients::answer(namenode, key, request)).await?).into()
         }
-        MetaRequest::Rates(request) => {
+        MetaRequest::Rates { 0: request, .. } => {
             ServiceReply::Rates(Box::pin(rates::answer(namenode, peer, request)).await?).into()
         }
 
@@ -177,7 +177,7 @@ async fn carry_out(
             client::report_bad(namenode, chunk, epoch, node, &reason).await?.into()
         }
         MetaRequest::LocateStripe { capability } => stripes::locate(namenode, peer, capability).await?.into(),
-        MetaRequest::Compression(request) => {
+        MetaRequest::Compression { 0: request, .. } => {
             ServiceReply::Compression(compression::answer(namenode, key, request)?).into()
         }
 
@@ -185,17 +185,17 @@ async fn carry_out(
         MetaRequest::History { session, caller, request } => {
             history::answer(namenode, peer, session, caller, *request).await?.into()
         }
-        MetaRequest::Protection { caller, request } => {
+        MetaRequest::Protection { caller, request, .. } => {
             Box::pin(protection::answer(namenode, peer, caller, request)).await?.into()
         }
-        MetaRequest::Blame { from } => {
+        MetaRequest::Blame { from, .. } => {
             namenode.confirm_leading().await?;
             ServiceReply::Blame(
                 namenode.read_long(move |view| dfs_meta::inspect::history::blame::blame(view, from)).await??,
             )
             .into()
         }
-        MetaRequest::Quota { session, caller, request } => {
+        MetaRequest::Quota { session, caller, request, .. } => {
             Box::pin(quotas::answer(namenode, peer, session, caller, request)).await?.into()
         }
 
@@ -203,24 +203,24 @@ async fn carry_out(
         MetaRequest::RegisterUserKey { key, groups } => {
             Box::pin(keys::register_user(namenode, *key, groups)).await?.into()
         }
-        MetaRequest::KeyGroups { key: wanted } => {
+        MetaRequest::KeyGroups { key: wanted, .. } => {
             ServiceReply::KeyGroups(keys::supplementary_groups(namenode, key, wanted).await?).into()
         }
         MetaRequest::OpenHistory { key } => {
             namenode.propose(Command::OpenHistory { key }).await?;
             Box::pin(groups::access::send_key(namenode, key)).await?.into()
         }
-        MetaRequest::ConfirmedKeys => confirmation::list(namenode, key).await?.into(),
+        MetaRequest::ConfirmedKeys { .. } => confirmation::list(namenode, key).await?.into(),
         MetaRequest::ConfirmKeys(keys) => Box::pin(confirmation::confirm(namenode, keys)).await?.into(),
 
         // Metadata groups.
-        MetaRequest::Groups(request) => {
+        MetaRequest::Groups { 0: request, .. } => {
             ServiceReply::Groups(Box::pin(groups::answer(namenode, key, request)).await?).into()
         }
-        MetaRequest::Junctions(request) => {
+        MetaRequest::Junctions { 0: request, .. } => {
             ServiceReply::Junctions(Box::pin(junctions::answer(namenode, key, request)).await?).into()
         }
-        MetaRequest::Migration(request) => {
+        MetaRequest::Migration { 0: request, .. } => {
             ServiceReply::Migration(Box::pin(migration::answer(namenode, key, request)).await?).into()
         }
 
@@ -233,30 +233,30 @@ async fn carry_out(
             }
             MetaReply::Admin(Box::new(reply)).into()
         }
-        MetaRequest::Check { from, budget_ms } => {
+        MetaRequest::Check { from, budget_ms, .. } => {
             Box::pin(check::run_steps(namenode, send, from, budget_ms)).await?.into()
         }
-        MetaRequest::Time => {
+        MetaRequest::Time { .. } => {
             namenode.confirm_leading().await?;
             ServiceReply::Time { now: namenode.consensus.now(), agreed: namenode.consensus.clock().agreed() }.into()
         }
-        MetaRequest::DiskSpace => {
+        MetaRequest::DiskSpace { .. } => {
             namenode.leading()?;
             let (total_bytes, free_bytes) = namenode.nodes.disk_space(&namenode.roster()?.ids, Instant::now());
             ServiceReply::DiskSpace { total_bytes, free_bytes }.into()
         }
-        MetaRequest::Duplicates => {
+        MetaRequest::Duplicates { .. } => {
             namenode.leading()?;
             ServiceReply::Duplicates(namenode.consensus.claims().refusals.recent()).into()
         }
-        MetaRequest::Paths(request) => {
+        MetaRequest::Paths { 0: request, .. } => {
             ServiceReply::Paths(Box::pin(reachability::answer(namenode, connection, request)).await?).into()
         }
 
         // From datanodes.
         MetaRequest::Node(request) => MetaReply::Node(datanode::answer(namenode, connection, request).await?).into(),
-        MetaRequest::Forming => forming::answer(namenode)?.into(),
-        MetaRequest::NewestBackup { known } => safe_mode::newest_backup(namenode, known).await?.into(),
+        MetaRequest::Forming { .. } => forming::answer(namenode)?.into(),
+        MetaRequest::NewestBackup { known, .. } => safe_mode::newest_backup(namenode, known).await?.into(),
         MetaRequest::KnownRevocations(ids) => keys::revoke_again(namenode, ids).await?.into(),
         MetaRequest::KnownConfirmations(copy) => Box::pin(confirmation::disable_again(namenode, copy)).await?.into(),
         MetaRequest::FileSystems(names) => {

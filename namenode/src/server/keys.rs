@@ -49,7 +49,7 @@ pub fn check_restricted(
         MetaRequest::Quota { request: QuotaRequest::RetainsOverwrites { .. }, .. } => {}
         MetaRequest::History { .. }
         | MetaRequest::Quota { .. }
-        | MetaRequest::Junctions(_)
+        | MetaRequest::Junctions { .. }
         | MetaRequest::Protection { .. } => lease::require(namenode, key, Access::Any)?,
         _ => {}
     }

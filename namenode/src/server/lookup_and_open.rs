@@ -23,7 +23,7 @@ impl Server {
         id: Option<TraceId>,
     ) -> Result<ServiceReply, WireError> {
         upgrade::admit(&self.namenode, connection, &request)?;
-        let MetaRequest::LookupAndOpen { session, cache_stream, caller, parent, name } = request else {
+        let MetaRequest::LookupAndOpen { session, cache_stream, caller, parent, name, .. } = request else {
             return Err(wrong_handler());
         };
         let query = Query::Lookup { parent, name };

@@ -1,5 +1,6 @@
 //! A group of namenodes over real QUIC on loopback. Each has its own runtime, so that a test can kill it abruptly.
 
+use std::borrow::Borrow;
 use std::net::{SocketAddr, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
@@ -8,7 +9,7 @@ use std::time::{Duration, Instant};
 use dfs_client::{ClusterConfig, Dfs, NodeAddr, Options};
 use dfs_namenode::{Config, Peer, Timers};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, Member, Status};
-use dfs_proto::msg::calls::ServiceReply;
+use dfs_proto::msg::calls::{Call, OpenCacheStream, ServiceReply};
 use dfs_proto::msg::group::{GroupReply, GroupRequest, GroupStatus, MemberRole, NamenodeAddr};
 use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, NewNode, Op, OpReply, Query, SessionGrant};
 use dfs_proto::msg::node::{Heartbeat, HeartbeatReply, NodeReply, NodeRequest};
@@ -335,7 +336,7 @@ impl Client<'_> {
         let target = self.target(self.leader());
         let opened = async {
             let (mut send, mut recv) = self.pool.get(&target).await?.open().await?;
-            send.send(&MetaRequest::OpenCacheStream { session }).await?;
+            send.send::<MetaRequest>(OpenCacheStream { session }.request().borrow()).await?;
             match recv.recv::<Result<ServiceReply, WireError>>().await?.map_err(RpcError::Refused)? {
                 ServiceReply::CacheStreamOpened { cache_stream } => Ok((cache_stream, send, recv)),
                 other => panic!("{other:?}"),

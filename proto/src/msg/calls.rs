@@ -190,6 +190,7 @@ requests! {
         -> (PartialReply, Option<Box<OpenedFile>>): LookedUp { lookup, opened } => (*lookup, opened);
     NewestBackup { known: Option<backup::KnownBackup> } -> (Option<backup::KnownBackup>, bool):
         NewestBackup { backup, in_safe_mode } => (backup, in_safe_mode);
+    OpenCacheStream { session: SessionId } -> u64: CacheStreamOpened { cache_stream } => cache_stream;
     Protection { request: protection::ProtectionRequest, caller: Caller } -> protection::ProtectionReply:
         Protection(reply) => reply;
     Quota { session: SessionId, caller: Caller, request: quotas::QuotaRequest } -> quotas::QuotaReply:

@@ -32,7 +32,8 @@ use crate::xattr::{XattrMode, XattrName, XattrValue};
 
 /// A request on the meta plane. The roles that may send it depend on the variant.
 ///
-/// The reply is a [`MetaReply`], unless a variant names another type. Send such a request as a [`Call`](super::calls::Call).
+/// The reply is a [`MetaReply`], unless a variant names another type. Such a variant is `#[non_exhaustive]`, so other crates
+/// can build it only through its [`Call`](super::calls::Call), which decodes the right type.
 #[tagged(retired(8))]
 #[derive(Clone, Debug)]
 pub enum MetaRequest {
@@ -54,14 +55,18 @@ pub enum MetaRequest {
     /// Repeated until an administrator has acknowledged the losses. Answered with `LossesAcknowledged`.
     ReportLoss { session: SessionId, report: LossReport } = 17,
     /// Reply: `ServiceReply::Term`.
+    #[non_exhaustive]
     MountState(mounts::MountState) = [256, 0, 5],
     /// The mount has stored or reported the pending changes of its ended session. Reply: `Done`.
     SettleMount { session: SessionId } = [256, 0, 6],
     /// Counts the ended sessions whose pending changes are unaccounted for. Reply: `ServiceReply::UnsettledMounts`.
+    #[non_exhaustive]
     UnsettledMounts = [256, 0, 7],
     /// Reply: `ServiceReply::Clients`.
+    #[non_exhaustive]
     Clients(clients::ClientsRequest) = [256, 0, 21],
     /// Reply: `ServiceReply::Rates`.
+    #[non_exhaustive]
     Rates(rates::RateRequest) = [256, 0, 22],
 
     // Mutations.
@@ -100,14 +105,17 @@ pub enum MetaRequest {
         cache_stream: Option<u64>,
     } = 3,
     /// A `Query` with a cache stream, whose sender accepts a lease on a part of the answer. Reply: a `PartialReply`.
+    #[non_exhaustive]
     PartialQuery {
         #[serde(deserialize_with = "enclosed_request")]
         request: Box<MetaRequest>,
     } = [256, 2],
     /// A look-up as in a `PartialQuery`, and a read-only open of the file that it finds. Reply: `ServiceReply::LookedUp`.
+    #[non_exhaustive]
     LookupAndOpen { session: SessionId, cache_stream: u64, caller: Caller, parent: InodeId, name: Name } = [256, 0, 34],
     /// Opens the stream on which the leader invalidates the session's cache, and ends the session's previous one. Reply:
     /// `ServiceReply::CacheStreamOpened`. The client then answers each `Invalidation` with an `InvalidationAck`, once it has dropped those entries.
+    #[non_exhaustive]
     OpenCacheStream { session: SessionId } = [256, 0, 18],
 
     // Open files, locks and tokens.
@@ -143,58 +151,74 @@ pub enum MetaRequest {
     /// Asks for the stripe of a chunk that the client may read but cannot. Answered with `Stripe`.
     LocateStripe { capability: Capability } = 15,
     /// Reply: `ServiceReply::Compression`.
+    #[non_exhaustive]
     Compression(compression::CompressionRequest) = [256, 0, 14],
 
     // Snapshots, the change feed and quotas.
     /// Snapshots of directories, diffs and the change feed. Answered with `History`.
     History { session: SessionId, caller: Caller, request: Box<HistoryRequest> } = 20,
     /// Reply: `ServiceReply::Protection`.
+    #[non_exhaustive]
     Protection { request: protection::ProtectionRequest, caller: Caller } = [256, 0, 12],
     /// A page of the whole change feed with its authors. Without a cursor it is the oldest. Reply: `ServiceReply::Blame`.
+    #[non_exhaustive]
     Blame { from: Option<history::Cursor> } = [256, 0, 13],
     /// Reply: `ServiceReply::Quota`.
+    #[non_exhaustive]
     Quota { session: SessionId, caller: Caller, request: quotas::QuotaRequest } = [256, 0, 3],
 
     // Keys.
     /// To group 0: records a key for one user, with that user's supplementary groups. Reply: `Done`.
     RegisterUserKey { key: Box<keys::KeyInfo>, groups: Vec<u32> } = [256, 0, 30],
     /// A restricted key can ask only about itself. Reply: `ServiceReply::KeyGroups`.
+    #[non_exhaustive]
     KeyGroups { key: NodeId } = [256, 0, 31],
     /// Lets a subtree key reach the snapshots, trash and changes from before its creation. Reply: `Done`.
     OpenHistory { key: NodeId } = [256, 0, 4],
     /// Reply: `ServiceReply::ConfirmedKeys`.
+    #[non_exhaustive]
     ConfirmedKeys = [256, 0, 23],
     /// To group 0: enables keys that a full restore has disabled. Reply: `Done`.
     ConfirmKeys(confirmation::ConfirmedKeys) = [256, 0, 24],
 
     // Metadata groups.
     /// Reply: `ServiceReply::Groups`.
+    #[non_exhaustive]
     Groups(groups::GroupsRequest) = [256, 0, 15],
     /// Reply: `ServiceReply::Junctions`.
+    #[non_exhaustive]
     Junctions(junctions::JunctionRequest) = [256, 0, 17],
     /// Reply: `ServiceReply::Migration`.
+    #[non_exhaustive]
     Migration(migration::MigrationRequest) = [256, 0, 26],
 
     // Administration and diagnosis.
     /// Answered with `Admin`.
     Admin(admin::AdminRequest) = 6,
     /// Runs steps of `fsck /`, and starts no further one after `budget_ms`. Reply: `ServiceReply::Checked`.
+    #[non_exhaustive]
     Check { from: u32, budget_ms: u32 } = [256, 0, 16],
     /// Reply: `ServiceReply::Time`.
+    #[non_exhaustive]
     Time = [256, 0, 11],
     /// Reply: `ServiceReply::DiskSpace`.
+    #[non_exhaustive]
     DiskSpace = [256, 0, 33],
     /// The processes that the leader has recently refused. Reply: `ServiceReply::Duplicates`.
+    #[non_exhaustive]
     Duplicates = [256, 0, 20],
     /// Reply: `ServiceReply::Paths`.
+    #[non_exhaustive]
     Paths(reachability::PathRequest) = [256, 0, 19],
 
     // From datanodes.
     /// Heartbeats and reports. Answered with `Node`.
     Node(node::NodeRequest) = 5,
     /// Asks any namenode of a formed cluster. Reply: `ServiceReply::Forming`.
+    #[non_exhaustive]
     Forming = [256, 0, 0],
     /// A datanode reports the backup that it remembers, and an administrator none. Reply: `ServiceReply::NewestBackup`.
+    #[non_exhaustive]
     NewestBackup { known: Option<backup::KnownBackup> } = [256, 0, 2],
     /// A datanode's list of revoked certificates, which a leader in safe mode adds to its own. Reply: `Done`.
     KnownRevocations(Vec<NodeId>) = [256, 0, 1],

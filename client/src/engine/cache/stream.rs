@@ -1,9 +1,10 @@
 //! The invalidation stream, on which the leader invalidates the cache and recalls delegations.
 
+use std::borrow::Borrow;
 use std::sync::{Arc, Weak};
 
 use dfs_proto::msg::caching::Invalidation;
-use dfs_proto::msg::calls::ServiceReply;
+use dfs_proto::msg::calls::{Call, OpenCacheStream};
 use dfs_proto::msg::clients::Inquiry;
 use dfs_proto::msg::meta::{InvalidateInodes, InvalidationAck, MetaRequest};
 use dfs_proto::{SessionId, WireError};
@@ -76,13 +77,9 @@ async fn follow_stream(
 
 async fn open(connection: &Connection, session: SessionId) -> Result<(CacheStream, SendStream, RecvStream), RpcError> {
     let (mut send, mut recv) = connection.open().await?;
-    send.send(&MetaRequest::OpenCacheStream { session }).await?;
-    match recv.recv::<Result<ServiceReply, WireError>>().await?.map_err(RpcError::Refused)? {
-        ServiceReply::CacheStreamOpened { cache_stream } => {
-            Ok((CacheStream { session, number: cache_stream }, send, recv))
-        }
-        _ => Err(RpcError::Malformed("unexpected reply to WatchStream".into())),
-    }
+    send.send::<MetaRequest>(OpenCacheStream { session }.request().borrow()).await?;
+    let reply = recv.recv::<Result<_, WireError>>().await?.map_err(RpcError::Refused)?;
+    Ok((CacheStream { session, number: dfs_rpc::unpack::<OpenCacheStream>(reply)? }, send, recv))
 }
 
 async fn hear(

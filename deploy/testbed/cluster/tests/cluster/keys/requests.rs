@@ -1,9 +1,12 @@
 //! Every request that a key can send, with the restricted keys that may send it. `restrictions.rs` sends each row with
 //! each restriction to a real cluster. A request without a row does not compile.
 
+use std::borrow::Borrow;
+
 use dfs_proto::msg::activity::{DatanodeReport, ReadReport};
 use dfs_proto::msg::admin::{AdminRequest, AdminStateChange};
 use dfs_proto::msg::backup::BackupRequest;
+use dfs_proto::msg::calls::{self, Call};
 use dfs_proto::msg::compression::CompressionRequest;
 use dfs_proto::msg::confirmation::ConfirmedKeys;
 use dfs_proto::msg::console::ConsoleRequest;
@@ -136,6 +139,10 @@ const CLAIM: LockClaim = LockClaim {
     process: 1,
 };
 
+fn never(call: impl Call) -> Rows<MetaRequest> {
+    vec![(Never, MetaRequest::clone(call.request().borrow()))]
+}
+
 pub fn meta(scene: &Scene) -> Rows<MetaRequest> {
     let (session, inode, cache_stream, mut number) = (scene.session, scene.at.file, u64::MAX, 0);
     let mut id = || {
@@ -162,19 +169,19 @@ pub fn meta(scene: &Scene) -> Rows<MetaRequest> {
         Any: ReportBad { chunk: CHUNK, epoch: Epoch::FIRST, node: NODE, reason: String::new() },
         Reads: AwaitLock { session, inode, claim: CLAIM, detect_deadlock: false, wait_ms: 1 },
         Reads: LocateStripe { capability: scene.at.capability.clone() },
-        Never: Blame { from: None },
-        Never: Check { from: 0, budget_ms: 0 },
-        Never: Compression(CompressionRequest::Total),
         Never: OpenHistory { key: NODE },
         Never: ConfirmKeys(ConfirmedKeys::ALL),
-        Never: Forming,
-        Never: NewestBackup { known: None },
         Never: KnownRevocations(Vec::new()),
         Never: KnownConfirmations(ConfirmedKeys::ALL),
         Never: FileSystems(Vec::new()),
         Never: MayRead { reader: NODE, chunk: CHUNK },
         Never: VerifyCapability(scene.at.capability.clone()),
         ;
+        Blame => never(calls::Blame { from: None }),
+        Check => never(calls::Check { from: 0, budget_ms: 0 }),
+        Compression => never(CompressionRequest::Total),
+        Forming => never(calls::Forming),
+        NewestBackup => never(calls::NewestBackup { known: None }),
         History => wrap(history(scene), |request| {
             MetaRequest::History { session, caller: Caller::ROOT, request: Box::new(request) }
         }),

@@ -1,12 +1,13 @@
 //! Sends the requests that the client library would not, to check the guards of the test's own cluster.
 
+use std::borrow::Borrow;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
 use dfs_client::ClusterConfig;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
-use dfs_proto::msg::calls::ServiceReply;
+use dfs_proto::msg::calls::{Call, OpenCacheStream, ServiceReply};
 use dfs_proto::msg::data::{
     AppendEvent, DataRequest, FRAME_HEADER_LEN, LocalChunk, LocalOpen, LocalUse, Manage, ManageReply, ReadReply,
     SameHostAccess,
@@ -87,7 +88,7 @@ impl Peer {
         let target = Target { plane: Plane::Meta, role: Role::Namenode, node: node.id, addr: node.addr };
         self.within_deadline(async {
             let (mut send, mut recv) = self.pool.get(&target).await?.open().await?;
-            send.send_request(&MetaRequest::OpenCacheStream { session }).await?;
+            send.send_request::<MetaRequest>(OpenCacheStream { session }.request().borrow()).await?;
             recv.recv().await
         })
     }
