@@ -11,6 +11,7 @@ pub mod capability;
 pub mod chunk;
 pub mod class;
 pub mod codec;
+pub mod compat;
 pub mod content_hash;
 pub mod erasure;
 pub mod error;

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::msg::admin::Trash;
-use dfs_proto::msg::meta::{Answer, Op, Query};
-use dfs_proto::trash::records::{KEEP, REPORT_XATTR, Report};
+use dfs_proto::msg::meta::{Answer, Hold, Op, Query};
+use dfs_proto::trash::records::{REPORT_XATTR, Report};
 use dfs_proto::{Attr, Caller, InodeId, Name, SetAttr, SetTime, XattrName, codec};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -69,9 +69,9 @@ fn age_s(attr: &Attr) -> u64 {
 impl Client {
     /// Returns the `hold` for an unlink. In a delegated directory, it first commits the data of a file that the trash will
     /// keep, which the client would otherwise drop.
-    pub async fn prepare_unlink(self: &Arc<Self>, parent: InodeId, name: &Name) -> Option<InodeId> {
+    pub async fn prepare_unlink(self: &Arc<Self>, parent: InodeId, name: &Name) -> Option<Hold> {
         let is_listed = self.removals.take_listed(parent, name);
-        let Some(attr) = self.delegated.entry(parent, name) else { return is_listed.then_some(KEEP) };
+        let Some(attr) = self.delegated.entry(parent, name) else { return is_listed.then_some(Hold::KeepInTrash) };
         let is_dirty = self.writes.dirty_file(attr.inode).is_some();
         if !is_listed && !is_dirty && !self.files.is_open(attr.inode) && !self.delegated.keeps(attr.inode) {
             return None;
@@ -79,22 +79,22 @@ impl Client {
         self.store_if_kept(&attr, is_listed).await
     }
 
-    /// Sets the `hold` of a replacing rename to `KEEP` if the trash may keep the replaced file. In a delegated directory, the
-    /// client otherwise holds that file, and the trash does not get it.
+    /// Sets the `hold` of a replacing rename to `KeepInTrash` if the trash may keep the replaced file. In a delegated
+    /// directory, the client otherwise holds that file, and the trash does not get it.
     pub async fn prepare_replacement(self: &Arc<Self>, op: &mut Op) {
         let will_acquire = self.will_acquire(op);
         let Op::Rename { to_parent, to_name, hold, .. } = op else { return };
         *hold = match self.delegated.entry(*to_parent, to_name) {
             Some(attr) if attr.kind == dfs_proto::FileKind::Directory => None,
             Some(attr) => self.store_if_kept(&attr, false).await,
-            None if will_acquire => (self.trash_settings().await.keep_s > 0).then_some(KEEP),
+            None if will_acquire => (self.trash_settings().await.keep_s > 0).then_some(Hold::KeepInTrash),
             // Another call may still get the delegation first.
-            None => Some(KEEP),
+            None => Some(Hold::KeepInTrash),
         };
     }
 
-    /// If the trash will keep this file of a delegated directory, commits its data and returns `KEEP`.
-    async fn store_if_kept(self: &Arc<Self>, attr: &Attr, is_listed: bool) -> Option<InodeId> {
+    /// If the trash will keep this file of a delegated directory, commits its data and returns `KeepInTrash`.
+    async fn store_if_kept(self: &Arc<Self>, attr: &Attr, is_listed: bool) -> Option<Hold> {
         let settings = self.trash_settings().await;
         if settings.keep_s == 0 || !is_listed && age_s(attr) < settings.min_age_s {
             return None;
@@ -105,7 +105,7 @@ impl Client {
             // The removal may be what frees space, and the file reports its own loss.
             debug!(inode = %attr.inode, %error, "failed to flush a file before it moves to the trash");
         }
-        Some(KEEP)
+        Some(Hold::KeepInTrash)
     }
 
     /// Sets the access time of a young directory that the trash should keep. The leader takes that as the request to keep

@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 
 use dfs_proto::limits::CHUNK_MAX;
 use dfs_proto::msg::admin::{Liveness, ProblemKind};
-use dfs_proto::msg::meta::{Answer, ChunkCommit, FileCommit, NewNode, Op, OpReply, Query};
+use dfs_proto::msg::meta::{Answer, ChunkCommit, FileCommit, Hold, NewNode, Op, OpReply, Query};
 use dfs_proto::{
     Attr, Caller, CapabilityKey, ChunkId, ClusterId, Epoch, ErrorKind, Extent, Grant, InodeId, Name, NodeId, RequestId,
     SessionId, SetAttr, Timestamp, WireError, XattrMode, XattrName, XattrValue,
@@ -158,7 +158,7 @@ impl Rig {
     }
 
     pub fn unlink(&mut self, parent: InodeId, text: &str, hold: Option<InodeId>) -> Result<OpReply, WireError> {
-        self.op(Op::Unlink { parent, name: name(text), hold })
+        self.op(Op::Unlink { parent, name: name(text), hold: hold.map(Hold::Inode) })
     }
 
     pub fn rmdir(&mut self, parent: InodeId, text: &str) -> Result<OpReply, WireError> {

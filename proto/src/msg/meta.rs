@@ -355,13 +355,7 @@ pub enum Op {
     /// Creates a hard link. Reply: `Attr`.
     Link { inode: InodeId, parent: InodeId, name: Name } = 1,
     /// Removes a name that does not refer to a directory. Reply: `Removed`.
-    Unlink {
-        parent: InodeId,
-        name: Name,
-        /// If the name refers to this inode, the session holds the inode without a name until `Release`. This is not
-        /// needed for a file that the leader knows to be open.
-        hold: Option<InodeId>,
-    } = 2,
+    Unlink { parent: InodeId, name: Name, hold: Option<Hold> } = 2,
     /// Removes an empty directory. Reply: `Done`.
     Rmdir { parent: InodeId, name: Name } = 3,
     /// Reply: `Removed`, with the inode that the new name referred to before, if any.
@@ -371,8 +365,8 @@ pub enum Op {
         to_parent: InodeId,
         to_name: Name,
         mode: RenameMode,
-        /// As in `Unlink`, for the inode that loses its name.
-        hold: Option<InodeId>,
+        /// For the file that is replaced.
+        hold: Option<Hold>,
     } = 4,
     /// Reply: `Attr`. A change of size through an open handle includes the handle's write grant. If the size in the
     /// reply exceeds the requested one, the truncation is incomplete and nothing else has changed, so the client must
@@ -520,6 +514,19 @@ pub enum Op {
     /// it to the session. All of it or nothing. Refused with `NotSupported` while the setting `directory-delegations` is
     /// off, and with `Delegated` instead of waiting for a recall. Reply: `MadeDelegated`.
     MakeDelegated { parent: InodeId, name: Name, new: NewFile, read: bool, earlier: Box<EarlierFiles> } = 36,
+}
+
+/// What a session wants for a file that loses its name.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Hold {
+    /// If the name refers to this inode, the session holds the inode without a name until `Release`. This is not
+    /// needed for a file that the leader knows to be open.
+    Inode(InodeId),
+    /// After an `Unlink`, the trash keeps the file whatever its age. In a `Rename`, this says only that the session does
+    /// not hold the replaced file.
+    KeepInTrash,
+    /// After a `Rename`, the trash does not get the replaced file.
+    SkipTrash,
 }
 
 /// A change that a session has made in a delegated directory, and has already acknowledged to the application.

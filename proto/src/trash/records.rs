@@ -6,13 +6,6 @@ use super::Removed;
 use crate::msg::admin::Trash;
 use crate::{InodeId, Name, Timestamp};
 
-/// As the `hold` of an `Op::Unlink`, asks the trash to keep the file whatever its age. In an `Op::Rename`, it only
-/// says that the session does not hold the replaced file. No inode has this number.
-pub const KEEP: InodeId = InodeId(0);
-
-/// As the `hold` of an `Op::Rename`, keeps the replaced file out of the trash. No file that can be replaced has this number.
-pub const SKIP: InodeId = InodeId(u64::MAX);
-
 /// The leader answers `Query::GetXattr` for this name with an encoded [`Report`].
 pub const REPORT_XATTR: &[u8] = b"system.dfs.trash";
 

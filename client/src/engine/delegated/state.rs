@@ -14,8 +14,7 @@ use std::time::Duration;
 use dfs_meta::machine::delegated::Touched;
 use dfs_meta::{Fault, LocalTree, Routed, TAKEN_APART_MAX};
 use dfs_proto::limits::{BATCH_STEPS_MAX, RESERVE_MAX};
-use dfs_proto::msg::meta::{Answer, DirEntry, NewNode, Op, OpReply, Query, RenameMode, SessionGrant, Step};
-use dfs_proto::trash::records::KEEP;
+use dfs_proto::msg::meta::{Answer, DirEntry, Hold, NewNode, Op, OpReply, Query, RenameMode, SessionGrant, Step};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, SessionId, WireError, XattrKinds};
 use dfs_rpc::Moment;
 use tokio::time::Instant;
@@ -362,9 +361,9 @@ impl State {
         let grown = makes && tree.len() >= ROWS_MAX;
         // A step would hold the open file as an orphan, and the trash would not get it.
         let bypasses_trash = match op {
-            Op::Unlink { parent, name, hold } => tree
-                .entry(*parent, name)?
-                .is_some_and(|file| (*hold == Some(KEEP) || tree.is_delegated(file)) && opens.is_open(file)),
+            Op::Unlink { parent, name, hold } => tree.entry(*parent, name)?.is_some_and(|file| {
+                (*hold == Some(Hold::KeepInTrash) || tree.is_delegated(file)) && opens.is_open(file)
+            }),
             Op::Rename { to_parent, to_name, hold: Some(_), .. } => {
                 tree.entry(*to_parent, to_name)?.is_some_and(|file| opens.is_open(file) || opens.is_unstored(file))
             }
@@ -399,10 +398,13 @@ impl State {
             // A program that has opened the file in time keeps it until it closes the file.
             Op::Release { inodes } => inodes.retain(|inode| !opens.is_open(*inode)),
             Op::MakeMasked { node: NewNode::Directory, delegated, .. } => *delegated = true,
-            Op::Unlink { hold, .. } => *hold = named.iter().copied().find(|inode| opens.is_open(*inode)).or(*hold),
-            // A program may have looked the name up, and opens that file afterwards. With `KEEP` it finds it in the trash.
+            Op::Unlink { hold, .. } => {
+                *hold = named.iter().copied().find(|inode| opens.is_open(*inode)).map(Hold::Inode).or(*hold)
+            }
+            // A program may have looked the name up, and opens that file afterwards. With `KeepInTrash`, it finds the
+            // file in the trash.
             Op::Rename { to_parent, to_name, hold: hold @ None, mode: RenameMode::Replace, .. } => {
-                *hold = tree.entry(*to_parent, to_name)?.filter(|inode| !tree.is_directory(*inode));
+                *hold = tree.entry(*to_parent, to_name)?.filter(|inode| !tree.is_directory(*inode)).map(Hold::Inode);
             }
             _ => {}
         }
@@ -435,7 +437,7 @@ impl State {
             self.touched.insert(inode, position);
         }
         if let (OpReply::Removed { inode: Some(attr) }, Op::Rename { hold, .. }) = (&reply, &*op)
-            && *hold == Some(attr.inode)
+            && *hold == Some(Hold::Inode(attr.inode))
             && attr.nlink == 0
         {
             self.replaced.insert(attr.inode, Instant::now());

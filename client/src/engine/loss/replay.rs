@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dfs_proto::attr::mode_bits::SET_ID_BITS;
 use dfs_proto::limits::BATCH_STEPS_MAX;
-use dfs_proto::msg::meta::{Answer, Op, OpReply, Query, RenameMode, Step};
+use dfs_proto::msg::meta::{Answer, Hold, Op, OpReply, Query, RenameMode, Step};
 use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, SessionId};
 
@@ -328,7 +328,9 @@ impl Replay<'_> {
         }
         if let Op::Unlink { hold, .. } | Op::Rename { hold, .. } = &mut op {
             // The replay has no descriptors for which to keep the inode.
-            hold.take_if(|held| [unsent.source, unsent.target].contains(&Some(*held)));
+            hold.take_if(
+                |held| matches!(*held, Hold::Inode(inode) if [unsent.source, unsent.target].contains(&Some(inode))),
+            );
         }
         self.client.mutate(caller, op).await.map(drop)
     }

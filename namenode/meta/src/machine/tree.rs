@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use dfs_proto::msg::meta::Hold;
 use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, SessionId, Timestamp};
 
 use crate::machine::apply::Client;
@@ -128,7 +129,7 @@ pub(crate) fn drop_link(
     tx: &mut Tx<'_>,
     inode: InodeId,
     client: &Client<'_>,
-    hold: Option<InodeId>,
+    hold: Option<Hold>,
 ) -> Result<Attr, Failure> {
     let mut row = existing(tx.view(), inode)?;
     row.nlink =
@@ -156,10 +157,10 @@ fn holders(
     view: &dyn View,
     client: &Client<'_>,
     inode: InodeId,
-    hold: Option<InodeId>,
+    hold: Option<Hold>,
 ) -> Result<BTreeSet<SessionId>, Fault> {
     let mut holders = BTreeSet::new();
-    if hold == Some(inode) {
+    if hold == Some(Hold::Inode(inode)) {
         holders.insert(client.session);
     }
     let Some(knowledge) = client.knowledge else { return Ok(holders) };

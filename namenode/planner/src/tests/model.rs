@@ -8,7 +8,7 @@ use dfs_meta::machine::hashes;
 use dfs_meta::state::rows::{self, RECLAIM_QUEUE};
 use dfs_meta::state::view::MemoryView;
 use dfs_proto::content_hash::{FileHashes, Span, Subtree};
-use dfs_proto::msg::meta::{ChunkCommit, NewNode, Op, OpReply, RenameMode};
+use dfs_proto::msg::meta::{ChunkCommit, Hold, NewNode, Op, OpReply, RenameMode};
 use dfs_proto::msg::node::Piece;
 use dfs_proto::{ChunkId, Extent, FileKind, Grant, InodeId, NodeId, SetAttr, XattrMode, XattrValue};
 use proptest::prelude::*;
@@ -434,7 +434,7 @@ fn take(system: &mut System, model: &mut Model, step: &Step) {
         Step::Mkdir(path) => assert_eq!(system.make(path, NewNode::Directory), model.make(path, false)),
         Step::Create(path) => assert_eq!(system.make(path, NewNode::File), model.make(path, true)),
         Step::Unlink(path, held) => {
-            let hold = system.inode(path).filter(|_| *held);
+            let hold = system.inode(path).filter(|_| *held).map(Hold::Inode);
             let op = system.parent(path).map(|parent| Op::Unlink { parent, name: last(path), hold });
             assert_eq!(system.op(op), model.remove(path, false));
         }

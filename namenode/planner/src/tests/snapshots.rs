@@ -4,7 +4,7 @@ use dfs_meta::machine::command::Command;
 use dfs_meta::machine::pre_images::*;
 use dfs_meta::state::rows::{self, InodeRow};
 use dfs_meta::state::view::{MemoryView, Table, View};
-use dfs_proto::msg::meta::{NewNode, Op, RenameMode};
+use dfs_proto::msg::meta::{Hold, NewNode, Op, RenameMode};
 use dfs_proto::{ChunkId, Extent, InodeId, SetAttr, SnapshotId};
 use proptest::prelude::*;
 
@@ -197,7 +197,7 @@ fn run(
             let found = find(rig, (in_directory, name));
             let (parent, name) = place((in_directory, name));
             if rig.op(Op::Rmdir { parent, name: name.clone() }).is_err() {
-                let _ = rig.op(Op::Unlink { parent, name, hold: found.filter(|_| hold) });
+                let _ = rig.op(Op::Unlink { parent, name, hold: found.filter(|_| hold).map(Hold::Inode) });
             }
         }
         Step::Close => {

@@ -1,8 +1,7 @@
 //! Deletion in a versioned bucket. Deleting a key adds a delete marker, and deleting a version removes it permanently.
 
 use dfs_client::proto::attr::mode_bits::STICKY;
-use dfs_client::proto::msg::meta::Op;
-use dfs_client::proto::trash::records::SKIP;
+use dfs_client::proto::msg::meta::{Hold, Op};
 use dfs_client::{Attr, Caller, ErrorKind, File, FileKind, RenameMode, SetAttr};
 use tracing::debug;
 
@@ -261,7 +260,7 @@ impl Change<'_> {
             let mode = if self.current.is_some() { RenameMode::Replace } else { RenameMode::NoReplace };
             let (from_parent, from_name, to_name) = (old.directory, old.name.clone(), key.name().clone());
             // The replaced file is the version that the request deletes permanently.
-            let hold = Some(SKIP);
+            let hold = Some(Hold::SkipTrash);
             self.commit(&ROOT, Op::Rename { from_parent, from_name, to_parent, to_name, mode, hold }).await
         };
         let moved = moved.await;

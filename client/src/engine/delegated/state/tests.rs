@@ -98,7 +98,7 @@ fn what_is_sent_at_once_fits_into_a_frame_whoever_did_it_and_whatever_it_was() {
     let all = SetAttr { mode: Some(0), uid: Some(0), gid: Some(0), atime: at, mtime: at, ..SetAttr::default() };
     let attribute = XattrName::new([&b"user."[..], &[b'x'; 200]].concat()).unwrap();
     let value = XattrValue::new(vec![0; XATTR_VALUE_MAX]).unwrap();
-    let (to_name, hold) = (name.clone(), Some(inode));
+    let (to_name, hold) = (name.clone(), Some(Hold::Inode(inode)));
     let ops = [
         make(parent, name.clone(), NewNode::File),
         make(parent, name.clone(), NewNode::Symlink(vec![b'/'; PATH_MAX])),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use dfs_proto::msg::gateway::{Condition, FilePermissions, NewFile};
-use dfs_proto::msg::meta::OpReply;
+use dfs_proto::msg::meta::{Hold, OpReply};
 use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::{Attr, ErrorKind, FileKind, Grant, InodeId, Name, XattrMode, XattrName, XattrValue};
 
@@ -112,7 +112,7 @@ pub(super) fn replace(
     client: &Client<'_>,
     lost: (InodeId, &Name),
     old: InodeId,
-    hold: Option<InodeId>,
+    hold: Option<Hold>,
     is_for_trash: bool,
     redirect: impl FnOnce(&mut Tx<'_>) -> Result<(), Failure>,
 ) -> Result<Attr, Failure> {

@@ -1,8 +1,7 @@
 //! Rename, with the semantics of Linux's rename(2) and renameat2(2): it can replace, refuse to replace, or exchange.
 
-use dfs_proto::msg::meta::{OpReply, RenameMode};
+use dfs_proto::msg::meta::{Hold, OpReply, RenameMode};
 use dfs_proto::msg::qualifier::Qualifier;
-use dfs_proto::trash::records::SKIP;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 
 use crate::machine::apply::Client;
@@ -20,7 +19,7 @@ pub(crate) struct Rename<'a> {
     pub to_parent: InodeId,
     pub to_name: &'a Name,
     pub mode: RenameMode,
-    pub hold: Option<InodeId>,
+    pub hold: Option<Hold>,
 }
 
 impl Rename<'_> {
@@ -163,8 +162,8 @@ impl Rename<'_> {
     /// unlinked. A young file is not recorded as having bypassed the trash, because its directory lacks no name
     /// afterwards.
     fn is_for_trash(&self, tx: &Tx<'_>, client: &Client<'_>, replaced: InodeId) -> Result<bool, Fault> {
-        Ok(self.hold != Some(replaced)
-            && self.hold != Some(SKIP)
+        Ok(self.hold != Some(Hold::Inode(replaced))
+            && self.hold != Some(Hold::SkipTrash)
             && trash::is_old_enough(tx, &tree::existing(tx.view(), replaced)?, client.now)
             && rules::hold(tx.view(), 9)?)
     }
@@ -294,7 +293,7 @@ mod tests {
         let held = rig.write_new(ROOT, "b", 20);
         let mut op = replace((ROOT, "a"), (ROOT, "b"));
         if let Op::Rename { hold, .. } = &mut op {
-            *hold = Some(held);
+            *hold = Some(Hold::Inode(held));
         }
         rig.op(op).unwrap();
         assert_eq!(rig.attr(held).nlink, 0);

@@ -158,9 +158,8 @@ pub(crate) fn own_name() -> Result<Name, Fault> {
 #[cfg(test)]
 mod tests {
     use dfs_proto::Attr;
-    use dfs_proto::msg::meta::{Op, OpReply, RenameMode};
+    use dfs_proto::msg::meta::{Hold, Op, OpReply, RenameMode};
     use dfs_proto::trash::DIRECTORY;
-    use dfs_proto::trash::records::{KEEP, SKIP};
 
     use super::*;
     use crate::inspect::purge;
@@ -228,12 +227,14 @@ mod tests {
 
     #[test]
     fn a_replaced_file_is_not_kept_if_it_is_young_or_held_or_skips_the_trash() {
-        for (min_age_s, is_held, hold) in [(1000, false, Some(KEEP)), (0, true, None), (0, false, Some(SKIP))] {
+        for (min_age_s, is_held, hold) in
+            [(1000, false, Some(Hold::KeepInTrash)), (0, true, None), (0, false, Some(Hold::SkipTrash))]
+        {
             let mut rig = rig(min_age_s);
             let old = rig.create(ROOT, "a").inode;
             rig.create(ROOT, "b");
             let (from_name, to_name, mode) = (name("b"), name("a"), RenameMode::Replace);
-            let hold = is_held.then_some(old).or(hold);
+            let hold = is_held.then_some(Hold::Inode(old)).or(hold);
             let op = Op::Rename { from_parent: ROOT, from_name, to_parent: ROOT, to_name, mode, hold };
             assert_eq!(removed(rig.op(op).unwrap()).nlink, 0);
             assert!(lying(&rig, 0).is_empty());

@@ -1,8 +1,7 @@
 //! Unlink: removes a name that is not a directory, and the file with its last name.
 
 use dfs_proto::msg::gateway::Condition;
-use dfs_proto::msg::meta::OpReply;
-use dfs_proto::trash::records::KEEP;
+use dfs_proto::msg::meta::{Hold, OpReply};
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name};
 
 use crate::machine::apply::Client;
@@ -17,9 +16,9 @@ pub(crate) fn apply(
     client: &Client<'_>,
     parent: InodeId,
     name: &Name,
-    hold: Option<InodeId>,
+    hold: Option<Hold>,
 ) -> Result<OpReply, Failure> {
-    let keeping = if hold == Some(KEEP) { Keeping::AtAnyAge } else { Keeping::IfOld };
+    let keeping = if hold == Some(Hold::KeepInTrash) { Keeping::AtAnyAge } else { Keeping::IfOld };
     remove(tx, client, (parent, name), hold, Condition::Any, keeping)
 }
 
@@ -38,7 +37,7 @@ pub(super) fn remove(
     tx: &mut Tx<'_>,
     client: &Client<'_>,
     (parent, name): (InodeId, &Name),
-    hold: Option<InodeId>,
+    hold: Option<Hold>,
     condition: Condition,
     keeping: Keeping,
 ) -> Result<OpReply, Failure> {
@@ -52,7 +51,7 @@ pub(super) fn remove(
     }
     publish::require(condition, name, Some((entry.inode, victim.version)))?;
     tree::remove(tx, parent, name, &entry, client.now)?;
-    let keeping = if hold == Some(entry.inode) { Keeping::Held } else { keeping };
+    let keeping = if hold == Some(Hold::Inode(entry.inode)) { Keeping::Held } else { keeping };
     let attr = match trash::keep(tx, (parent, name), entry.inode, &mut victim, keeping, client.now)? {
         true => lease::end_for_removed(tx, entry.inode).map(|()| victim.attr(entry.inode))?,
         false => tree::drop_link(tx, entry.inode, client, hold)?,

@@ -85,7 +85,8 @@ fn the_leader_decides_what_the_copy_cannot() {
 
 #[test]
 fn a_replaced_file_that_the_trash_may_keep_is_not_held() {
-    for (hold, is_open, is_local) in [(None, true, true), (Some(KEEP), false, true), (Some(KEEP), true, false)] {
+    let keep = Some(Hold::KeepInTrash);
+    for (hold, is_open, is_local) in [(None, true, true), (keep, false, true), (keep, true, false)] {
         let mut state = with_top();
         let old = made(&mut state, TOP, "file", NewNode::File).unwrap();
         made(&mut state, TOP, "new", NewNode::File).unwrap();

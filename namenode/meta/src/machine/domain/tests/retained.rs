@@ -1,6 +1,7 @@
 //! What snapshots and the trash retain under a quota.
 
 use dfs_proto::msg::history::{Retention, SnapshotChange};
+use dfs_proto::msg::meta::Hold;
 use dfs_proto::msg::owners::Subject;
 use dfs_proto::settings::Setting;
 use dfs_proto::{Extent, SnapshotId};
@@ -298,7 +299,7 @@ fn an_open_file_counts_again_once_it_has_left_the_trash() {
     let team = limited(&mut rig, ROOT, "team", 40);
     let file = discard(&mut rig, team, 30);
     let (bin, listed) = crate::machine::links::first_name(&rig.state, file).unwrap().unwrap();
-    rig.op(Op::Unlink { parent: bin, name: listed, hold: Some(file) }).unwrap();
+    rig.op(Op::Unlink { parent: bin, name: listed, hold: Some(Hold::Inode(file)) }).unwrap();
     assert_eq!(charged(&rig, team), 30);
     rig.release(file);
     assert_eq!(charged(&rig, team), 0);

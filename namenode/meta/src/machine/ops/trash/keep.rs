@@ -164,9 +164,8 @@ fn record(
 #[cfg(test)]
 mod tests {
     use dfs_proto::msg::admin::Trash;
-    use dfs_proto::msg::meta::{Op, RenameMode};
+    use dfs_proto::msg::meta::{Hold, Op, RenameMode};
     use dfs_proto::trash::DIRECTORY;
-    use dfs_proto::trash::records::KEEP;
 
     use super::*;
     use crate::machine::command::Command;
@@ -207,7 +206,7 @@ mod tests {
         let inner = rig.mkdir(outer, "inner").inode;
         let file = rig.create(inner, "f").inode;
         rig.create(unused, "temporary");
-        rig.unlink(inner, "f", Some(KEEP)).unwrap();
+        rig.op(Op::Unlink { parent: inner, name: name("f"), hold: Some(Hold::KeepInTrash) }).unwrap();
         rig.unlink(unused, "temporary", None).unwrap();
         assert!(rows::history(&rig.state, unused).unwrap().bypassed.is_some());
         for (parent, text) in [(outer, "inner"), (ROOT, "outer"), (ROOT, "unused")] {
