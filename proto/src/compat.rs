@@ -4,8 +4,8 @@
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::InodeId;
 use crate::msg::meta::Hold;
+use crate::{ChunkId, InodeId};
 
 /// No file has either of these numbers.
 const KEEP_IN_TRASH: InodeId = InodeId(0);
@@ -28,6 +28,19 @@ impl<'de> Deserialize<'de> for Hold {
             SKIP_TRASH => Hold::SkipTrash,
             inode => Hold::Inode(inode),
         })
+    }
+}
+
+/// For `#[serde(with)]` on the chunk of a file's journal. A delegation without a journal is encoded as chunk 0.
+pub mod journal_chunk {
+    use super::{ChunkId, Deserialize, Deserializer, Serialize, Serializer};
+
+    pub fn serialize<S: Serializer>(chunk: &Option<ChunkId>, serializer: S) -> Result<S::Ok, S::Error> {
+        chunk.unwrap_or(ChunkId(0)).serialize(serializer)
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<ChunkId>, D::Error> {
+        Ok(Some(ChunkId::deserialize(deserializer)?).filter(|chunk| *chunk != ChunkId(0)))
     }
 }
 
@@ -55,5 +68,19 @@ mod tests {
         assert_encoded_as(Hold::Inode(InodeId(7)), 7u64);
         assert_encoded_as(Hold::KeepInTrash, 0u64);
         assert_encoded_as(Hold::SkipTrash, u64::MAX);
+    }
+
+    #[test]
+    fn a_delegation_without_a_journal_is_encoded_as_chunk_0() {
+        #[crate::tags::tagged]
+        #[derive(PartialEq, Debug)]
+        enum Request {
+            Begin {
+                #[serde(with = "journal_chunk")]
+                chunk: Option<ChunkId>,
+            } = 3,
+        }
+        assert_encoded_as(Request::Begin { chunk: None }, (3u32, 0u64));
+        assert_encoded_as(Request::Begin { chunk: Some(ChunkId(7)) }, (3u32, 7u64));
     }
 }

@@ -47,11 +47,6 @@ number_id!(
     Epoch
 );
 
-impl ChunkId {
-    /// No chunk has this ID. It marks a file delegation that has no journal.
-    pub const NONE: ChunkId = ChunkId(0);
-}
-
 impl InodeId {
     /// The root directory. It has the number 1, as in the kernel's FUSE protocol.
     pub const ROOT: InodeId = InodeId(1);

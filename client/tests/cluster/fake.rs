@@ -136,7 +136,7 @@ impl Cluster {
     pub fn roll_forward(&self, inode: InodeId) {
         let Some((chunk, version, row)) = self.namenode.journal_left(inode) else { return };
         let mut records = Vec::new();
-        if let Some(row) = row {
+        if let Some((chunk, row)) = chunk.zip(row) {
             let replicas = self.datanodes[0].replicas.lock();
             let synced = |node: &NodeId| {
                 let replica = replicas.get(&(*node, chunk));
@@ -149,7 +149,7 @@ impl Cluster {
         }
         let current = records.iter().filter(|found| found.record.version >= version);
         let mtime = current.clone().map(|found| found.record.mtime).max();
-        let extents: ExtentSet = current.flat_map(|found| found.extents(chunk)).collect();
+        let extents: ExtentSet = current.flat_map(|found| found.extents(chunk.unwrap())).collect();
         let extents = extents.iter().copied().collect();
         self.namenode.apply(Command::RollForward { inode, chunk, version, extents, mtime }).unwrap();
     }
@@ -535,11 +535,15 @@ impl Namenode {
     }
 
     /// The journal of a file, the file's version, and the journal's chunk if that is open.
-    fn journal_left(&self, inode: InodeId) -> Option<(ChunkId, u64, Option<ChunkRow>)> {
+    fn journal_left(&self, inode: InodeId) -> Option<(Option<ChunkId>, u64, Option<ChunkRow>)> {
         let rows = self.rows.lock();
         let chunk = rows::journal(&*rows, inode).unwrap()?.chunk;
         let version = rows::inode(&*rows, inode).unwrap().unwrap().version;
-        Some((chunk, version, rows::chunk(&*rows, chunk).unwrap().filter(|row| !row.is_sealed())))
+        Some((
+            chunk,
+            version,
+            chunk.and_then(|chunk| rows::chunk(&*rows, chunk).unwrap()).filter(|row| !row.is_sealed()),
+        ))
     }
 
     pub fn set_delegations(&self, enabled: bool) {

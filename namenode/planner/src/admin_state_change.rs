@@ -128,7 +128,7 @@ fn weigh(
     let mut lost = Vec::new();
     let journals = rows::journals(view)?.into_iter();
     let mut journals: BTreeMap<_, _> =
-        journals.map(|(inode, journal)| (journal.chunk, (Some(inode), journal.session))).collect();
+        journals.filter_map(|(inode, journal)| Some((journal.chunk?, (Some(inode), journal.session)))).collect();
     for (session, journal) in rows::session_journals::session_journals(view)? {
         journals.insert(journal.chunk, (None, session));
     }

@@ -69,8 +69,10 @@ impl Recalls {
 pub fn recall_all(namenode: &Namenode, delegated: Vec<(InodeId, SessionId)>) {
     let mut by_session: BTreeMap<SessionId, Vec<InodeId>> = BTreeMap::new();
     for (inode, session) in delegated {
-        if let Ok(Some(journal)) = namenode.read(|view| leased_journal(view, inode)) {
-            namenode.recalls.leased.lock().insert(inode, journal.chunk);
+        if let Ok(Some(journal)) = namenode.read(|view| leased_journal(view, inode))
+            && let Some(chunk) = journal.chunk
+        {
+            namenode.recalls.leased.lock().insert(inode, chunk);
         }
         by_session.entry(session).or_default().push(inode);
     }
@@ -84,8 +86,8 @@ pub fn recall_all(namenode: &Namenode, delegated: Vec<(InodeId, SessionId)>) {
 /// Whether all these inodes wait for journals of ended sessions, which the leader has long failed to read.
 fn is_stuck(namenode: &Namenode, view: &dyn View, delegated: &[(InodeId, SessionId)]) -> Result<bool, Fault> {
     for (inode, _) in delegated {
-        if !rows::journal(view, *inode)?.is_some_and(|row| namenode.term.journals.is_overdue(row.chunk, Instant::now()))
-        {
+        let chunk = rows::journal(view, *inode)?.and_then(|row| row.chunk);
+        if !chunk.is_some_and(|chunk| namenode.term.journals.is_overdue(chunk, Instant::now())) {
             return Ok(false);
         }
     }

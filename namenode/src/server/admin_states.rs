@@ -83,7 +83,8 @@ pub fn plan(
     change: AdminStateChange,
 ) -> Result<Result<AdminStatePlan, WireError>, Fault> {
     let nodes = me.node_views(view)?;
-    let mut journals: BTreeSet<_> = rows::journals(view)?.into_iter().map(|(_, journal)| journal.chunk).collect();
+    let mut journals: BTreeSet<_> =
+        rows::journals(view)?.into_iter().filter_map(|(_, journal)| journal.chunk).collect();
     journals.extend(session_journals(view)?.into_iter().map(|(_, journal)| journal.chunk));
     let failed = me.nodes.with_failed_volume();
     // A datanode does not report the open replicas of a failed volume.

@@ -30,7 +30,8 @@ pub(super) const UNREADABLE: &str = "files that a disconnected client synced are
 /// A journal that an ended session has left.
 struct Left {
     inode: InodeId,
-    chunk: ChunkId,
+    /// `None` for a delegation without a journal.
+    chunk: Option<ChunkId>,
     /// The version of the file.
     version: u64,
     /// `None` if the chunk was sealed before its writer was gone.
@@ -54,11 +55,12 @@ impl Worker for Replay {
         let left = namenode.read_long(left).await?;
         for journal in &left {
             if let Err(error) = roll_forward(namenode, journal).await {
-                let what = format!("cannot replay journal {} of inode {}", journal.chunk, journal.inode);
+                let what = format!("cannot replay the journal of inode {}", journal.inode);
                 super::log_retry(&what, &error);
             }
         }
-        let overdue = left.iter().filter(|journal| namenode.term.journals.is_overdue(journal.chunk, Instant::now()));
+        let chunks = left.iter().filter_map(|journal| journal.chunk);
+        let overdue = chunks.filter(|chunk| namenode.term.journals.is_overdue(*chunk, Instant::now()));
         namenode.term.repair_state.job_is_stuck("journals", [(UNREADABLE, overdue.count() as u64)]);
         Ok(if left.is_empty() { Step::Idle } else { Step::After(BUSY_TICK) })
     }
@@ -70,7 +72,8 @@ fn left(view: &dyn View) -> Result<Vec<Left>, Fault> {
         if rows::session(view, session)?.is_some() {
             continue;
         }
-        let open = rows::chunk(view, chunk)?.filter(|row| row.state == ChunkState::Open { session });
+        let row = chunk.map_or(Ok(None), |chunk| rows::chunk(view, chunk))?;
+        let open = row.filter(|row| row.state == ChunkState::Open { session });
         let version = rows::inode(view, inode)?.map_or(0, |row| row.version);
         found.push(Left { inode, chunk, version, open, session });
     }
@@ -80,23 +83,23 @@ fn left(view: &dyn View) -> Result<Vec<Left>, Fault> {
 /// Asks the journal's replicas for its records, or applies their answers to the file.
 async fn roll_forward(namenode: &Namenode, left: &Left) -> Result<(), WireError> {
     let &Left { inode, chunk, version, ref open, session } = left;
-    let collected = match open {
+    let collected = match chunk.zip(open.as_ref()) {
         None => Some(Vec::new()),
-        Some(row) => collect(namenode, session, (chunk, row), version)?,
+        Some(open) => collect(namenode, session, open, version)?,
     };
     let Some(records) = collected else { return Ok(()) };
-    let extents: ExtentSet = records.iter().flat_map(|found| found.extents(chunk)).collect();
+    let extents: ExtentSet = records.iter().filter_map(|found| Some(found.extents(chunk?))).flatten().collect();
     let mtime = records.iter().map(|found| found.record.mtime).max();
     let extents: Vec<_> = extents.iter().copied().collect();
     let ranges = extents.len();
     namenode.propose(Command::RollForward { inode, chunk, version, extents, mtime }).await?;
-    if chunk != ChunkId::NONE {
+    if let Some(chunk) = chunk {
         info!(
             target: "audit", %inode, %chunk, records = records.len(), ranges,
             "replayed the journal of a disconnected client"
         );
+        namenode.term.journals.ended(chunk);
     }
-    namenode.term.journals.ended(chunk);
     namenode.recalls.shared();
     Ok(())
 }

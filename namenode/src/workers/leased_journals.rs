@@ -34,7 +34,8 @@ impl Worker for Revoke {
             self.0.entry(journal).or_insert_with(Instant::now);
         }
         for ((inode, chunk), since) in self.0.clone() {
-            let Some(journal) = namenode.read(|view| leased_journal(view, inode))?.filter(|row| row.chunk == chunk)
+            let Some(journal) =
+                namenode.read(|view| leased_journal(view, inode))?.filter(|row| row.chunk == Some(chunk))
             else {
                 self.0.remove(&(inode, chunk));
                 continue;

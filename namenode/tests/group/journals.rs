@@ -26,7 +26,7 @@ fn who_looks_at_a_file_with_a_journal_that_was_left_sees_what_was_acknowledged()
         panic!("no file");
     };
     let chunk = new_chunk(&client, 0, &mut datanodes, &mut next_id);
-    client.mutate(next_id(), Op::BeginJournal { inode: attr.inode, grant, chunk: chunk.chunk }).unwrap();
+    client.mutate(next_id(), Op::BeginJournal { inode: attr.inode, grant, chunk: Some(chunk.chunk) }).unwrap();
     client.mutate(next_id(), Op::CloseSession).unwrap();
 
     let record =

@@ -465,13 +465,14 @@ pub enum Op {
     /// Makes an open, empty chunk of this session the journal of a file. The session then has exclusive access to the
     /// file until it returns the delegation. Refused with `Exists` while the file has another journal. Reply: `Attr`.
     ///
-    /// With `ChunkId::NONE` the session asks for the file's delegation alone. That is refused with `NotSupported` while
+    /// Without a chunk, the session asks for the file's delegation alone. That is refused with `NotSupported` while
     /// the cluster's delegations are off.
     BeginJournal {
         inode: InodeId,
         /// A write grant of this session.
         grant: Grant,
-        chunk: ChunkId,
+        #[serde(with = "crate::compat::journal_chunk")]
+        chunk: Option<ChunkId>,
     } = 22,
     /// Stands for elided changes: names that were created and removed in a delegated directory before the client sent
     /// them. It gives the number of entries that were created, and the number of changes to the directory. As a step,

@@ -122,8 +122,9 @@ fn forms_of(variant: &mut Variant) -> Result<Vec<Form>> {
     }
     for field in &mut variant.fields {
         let Some(serde) = take(&mut field.attrs, "serde") else { continue };
-        if field.ident.is_none() || !serde.meta.require_list()?.tokens.to_string().starts_with("deserialize_with") {
-            return Err(Error::new_spanned(serde, "only `deserialize_with` on a named field is supported"));
+        let option = serde.meta.require_list()?.tokens.to_string();
+        if field.ident.is_none() || !option.trim_start_matches("deserialize_").starts_with("with") {
+            return Err(Error::new_spanned(serde, "only `with` and `deserialize_with` on a named field are supported"));
         }
     }
     Ok(forms)
@@ -144,6 +145,19 @@ fn tags(expression: &Expr) -> Result<Vec<u32>> {
         Expr::Array(list) if (2..=3).contains(&list.elems.len()) => list.elems.iter().map(number).collect(),
         single => Ok(vec![number(single)?]),
     }
+}
+
+/// The field's variable, in a wrapper that applies its `serde` attribute if it has one.
+fn serializable(Field { attrs, ty, .. }: &Field, variable: &Ident) -> TokenStream {
+    let Some(attribute) = attrs.iter().find(|attribute| attribute.path().is_ident("serde")) else {
+        return quote!(#variable);
+    };
+    quote!(&{
+        #[derive(::serde::Serialize)]
+        #[serde(transparent)]
+        struct With<'a>(#attribute &'a #ty);
+        With(#variable)
+    })
 }
 
 impl Form {
@@ -174,11 +188,12 @@ impl Form {
             Fields::Unnamed(_) if len == 1 => quote!(serializer.serialize_newtype_variant(#head, #(#variables)*)),
             fields => {
                 let keys = fields.members().map(|member| member.to_token_stream().to_string());
+                let values = fields.iter().zip(&variables).map(|(field, variable)| serializable(field, variable));
                 quote!({
                     use ::serde::ser::SerializeStructVariant;
                     let mut fields = serializer.serialize_struct_variant(#head, #len)?;
                     #(fields.serialize_field("", &#rest)?;)*
-                    #(fields.serialize_field(#keys, #variables)?;)*
+                    #(fields.serialize_field(#keys, #values)?;)*
                     fields.end()
                 })
             }

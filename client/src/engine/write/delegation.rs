@@ -10,7 +10,7 @@ use bytes::Bytes;
 use dfs_meta::machine::delegated::Touched;
 use dfs_proto::attr::mode_bits::SET_ID_BITS;
 use dfs_proto::msg::meta::{Op, OpReply};
-use dfs_proto::{Caller, ChunkId, InodeId, Timestamp, XattrKinds};
+use dfs_proto::{Caller, InodeId, Timestamp, XattrKinds};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -189,7 +189,7 @@ impl Client {
                 return Ok(());
             }
             self.wait_until_reported(file.inode).await?;
-            let op = Op::BeginJournal { inode: file.inode, grant: self.grant(file, true).await?, chunk: ChunkId::NONE };
+            let op = Op::BeginJournal { inode: file.inode, grant: self.grant(file, true).await?, chunk: None };
             let Some(asking) = Asking::begin(self, session.id(), Kind::Size, file.inode) else { return Ok(()) };
             match self.mutate_in(&session, &ON_BEHALF_OF_GRANTS, op, deadline).await {
                 Ok(OpReply::Attr(attr)) => {

@@ -156,7 +156,7 @@ impl Client {
         let replication = file.inner.lock().attr.replication;
         let location = self.new_chunk(replication, false).await?;
         let required = self.required_copies(replication).await?;
-        let op = Op::BeginJournal { inode: file.inode, grant, chunk: location.chunk };
+        let op = Op::BeginJournal { inode: file.inode, grant, chunk: Some(location.chunk) };
         // Without `write_behind`, only a file under a write lease gets here.
         let qualifier = (!self.delegated.is_wanted()).then_some(Qualifier::Leased);
         self.spawn_cache_stream();

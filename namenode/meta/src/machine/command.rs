@@ -113,7 +113,14 @@ pub enum Command {
     /// Replays and ends the journal of an ended session. `extents` are the data in the journal that this version of the
     /// file lacks, and they become part of the file. Refused if the file has another version. The proposer must make
     /// sure that no acknowledged record is missing.
-    RollForward { inode: InodeId, chunk: ChunkId, version: u64, extents: Vec<Extent>, mtime: Option<Timestamp> } = 20,
+    RollForward {
+        inode: InodeId,
+        #[serde(with = "dfs_proto::compat::journal_chunk")]
+        chunk: Option<ChunkId>,
+        version: u64,
+        extents: Vec<Extent>,
+        mtime: Option<Timestamp>,
+    } = 20,
     #[since(7)]
     ReplaySession(super::ops::session_journal::ReplaySession) = [44, 7, 7],
     /// Takes the journal of a leased file from a session that does not answer its recall.

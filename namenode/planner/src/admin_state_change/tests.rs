@@ -173,7 +173,7 @@ fn a_journal_counts_as_lost_if_the_remaining_replicas_may_lack_its_records() {
     let mut rig = Rig::new();
     let inode = rig.write_new(InodeId::ROOT, "log", 100);
     let (chunk, grant) = (rig.allocate(1)[0], rig.grant(inode));
-    rig.op(dfs_proto::msg::meta::Op::BeginJournal { inode, grant, chunk }).unwrap();
+    rig.op(dfs_proto::msg::meta::Op::BeginJournal { inode, grant, chunk: Some(chunk) }).unwrap();
     assert_eq!(asked(&rig, AdminStateChange::Remove, &NODES[..1]).unwrap().lost, 0);
     let plan = asked(&rig, AdminStateChange::Remove, &NODES[..2]).unwrap();
     assert_eq!((plan.lost, plan.lost_files), (1, vec!["/log".to_owned()]));

@@ -183,7 +183,7 @@ fn a_restore_ends_what_was_in_progress_and_keeps_the_older_backups() {
     let mut journals = Vec::new();
     for (file, ends) in [("left", true), ("held", false)] {
         let (inode, chunk) = (rig.create(ROOT, file).inode, rig.allocate(1)[0]);
-        rig.op(Op::BeginJournal { inode, grant: rig.grant(inode), chunk }).unwrap();
+        rig.op(Op::BeginJournal { inode, grant: rig.grant(inode), chunk: Some(chunk) }).unwrap();
         rig.commit_at(inode, chunk, 0, 70, false).unwrap();
         journals.push(chunk);
         if ends {

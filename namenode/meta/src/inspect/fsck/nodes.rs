@@ -50,7 +50,7 @@ pub(super) fn check(view: &dyn View, found: &mut Findings) -> Result<(), Fault> 
             rows::scan_all::<NodeChunkRow>(view, &mut |key, _| tally.stored(Entry::Replica(key.to_vec()), 1))?;
         }
         rows::scan_all::<AttentionRow>(view, &mut |key, _| {
-            tally.stored(Entry::Attention(number_at(key, 0).map_or(ChunkId::NONE, ChunkId)), 1);
+            tally.stored(Entry::Attention(ChunkId(number_at(key, 0).unwrap_or(0))), 1);
         })
     })?;
     for Mismatch { key, stored, counted } in wrong {

@@ -70,9 +70,7 @@ fn check_journals(view: &dyn View, found: &mut Findings) -> Result<(), Fault> {
         if !rows::inode(view, inode)?.is_some_and(|row| matches!(row.content, Content::File { .. })) {
             found.broken_inode(inode, format!("inode {inode} has a journal but is not a regular file"));
         }
-        if chunk == ChunkId::NONE {
-            continue;
-        }
+        let Some(chunk) = chunk else { continue };
         let state = rows::chunk(view, chunk)?.map(|row| row.state);
         if matches!(state, Some(ChunkState::Open { session: other }) if other != session) || !chunks.insert(chunk) {
             found.broken_chunk(chunk, format!("journal chunk {chunk} of inode {inode} has a second owner"));
@@ -86,7 +84,8 @@ fn check_open_chunks(
     sessions: &BTreeMap<SessionId, SessionRow>,
     found: &mut Findings,
 ) -> Result<(), Fault> {
-    let journals: BTreeSet<ChunkId> = rows::journals(view)?.into_iter().map(|(_, journal)| journal.chunk).collect();
+    let journals: BTreeSet<ChunkId> =
+        rows::journals(view)?.into_iter().filter_map(|(_, journal)| journal.chunk).collect();
     each_chunk(view, &mut |chunk, row| {
         let ChunkState::Open { session } = row.state else { return Ok(()) };
         if !sessions.contains_key(&session) && !journals.contains(&chunk) {

@@ -268,7 +268,7 @@ fn the_end_of_a_journal_leaves_the_file_delegated_with_its_directory() {
     let inode = pair.rig.create(top, "log").inode;
     pair.acquire(request(top, "log")).unwrap();
     let grant = pair.rig.grant(inode);
-    pair.rig.op(Op::BeginJournal { inode, grant, chunk: dfs_proto::ChunkId::NONE }).unwrap();
+    pair.rig.op(Op::BeginJournal { inode, grant, chunk: None }).unwrap();
     pair.rig.op(Op::Undelegate { inodes: vec![inode] }).unwrap();
     assert_eq!(rows::journal(&pair.rig.state, inode).unwrap(), None);
     assert_eq!(rows::delegation(&pair.rig.state, inode).unwrap(), Some(session));

@@ -142,7 +142,8 @@ pub(super) fn change(tx: &mut Tx<'_>, wanted: &Restore<'_>) -> Result<(), Failur
 fn end_sessions(tx: &mut Tx<'_>, floor: Epoch) -> Result<(), Failure> {
     // A journal's replicas may hold records from after the backup, so it is not replayed.
     for (inode, JournalRow { session, chunk }) in rows::journals(tx.view())? {
-        if let Some(row) = rows::chunk(tx.view(), chunk)?.filter(|row| !row.is_sealed())
+        if let Some(chunk) = chunk
+            && let Some(row) = rows::chunk(tx.view(), chunk)?.filter(|row| !row.is_sealed())
             && rows::session(tx.view(), session)?.is_none()
         {
             chunks::seal_everywhere(tx, chunk, ChunkRow { epoch: recover::later_epoch(row.epoch, floor), ..row })?;

@@ -59,7 +59,7 @@ impl Check {
             return Ok(self);
         }
         for file in files {
-            if rows::journal(tx.view(), file.inode)?.is_some_and(|row| row.journal().is_some()) {
+            if rows::journal(tx.view(), file.inode)?.is_some_and(|row| row.chunk.is_some()) {
                 return Ok(self);
             }
         }

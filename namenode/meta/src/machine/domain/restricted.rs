@@ -1,7 +1,7 @@
 //! Bounds what a restricted key can add to a quota in ways that the leader counts only later: moves and journals.
 
 use dfs_proto::msg::meta::{Op, RenameMode};
-use dfs_proto::{ChunkId, ErrorKind, InodeId, SessionId};
+use dfs_proto::{ErrorKind, InodeId, SessionId};
 
 use super::limits::is_beyond_margin;
 use super::{chain, owners};
@@ -18,7 +18,7 @@ const JOURNALS_MAX: usize = if cfg!(test) { 2 } else { 32 };
 /// later, when it replays the journal of an ended session. Without a journal, the client commits at each sync.
 pub(crate) fn admit_journal(tx: &Tx<'_>, op: &Op, session: SessionId) -> Result<(), Failure> {
     let Op::BeginJournal { inode, chunk, .. } = op else { return Ok(()) };
-    if !tx.has_domains || *chunk == ChunkId::NONE {
+    if !tx.has_domains || chunk.is_none() {
         return Ok(());
     }
     let Some((_, free)) = owners::allowance(tx.view(), *inode, None)?.all.bytes else { return Ok(()) };
@@ -32,7 +32,7 @@ pub(crate) fn admit_journal(tx: &Tx<'_>, op: &Op, session: SessionId) -> Result<
 fn journals_of_key(view: &dyn View, session: SessionId) -> Result<usize, Fault> {
     let key = rows::session(view, session)?.map(|row| row.holder);
     let mut count = 0;
-    for (_, journal) in rows::journals(view)?.into_iter().filter(|(_, row)| row.journal().is_some()) {
+    for (_, journal) in rows::journals(view)?.into_iter().filter(|(_, row)| row.chunk.is_some()) {
         count += usize::from(rows::session(view, journal.session)?.is_none_or(|row| Some(row.holder) == key));
     }
     Ok(count)
@@ -122,7 +122,7 @@ impl Move {
 
     fn has_unknown_size(&self, view: &dyn View) -> Result<bool, Fault> {
         Ok(rows::inode(view, self.inode)?.is_some_and(|row| row.is_directory())
-            || rows::journal(view, self.inode)?.is_some_and(|row| row.journal().is_some()))
+            || rows::journal(view, self.inode)?.is_some_and(|row| row.chunk.is_some()))
     }
 }
 

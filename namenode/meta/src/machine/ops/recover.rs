@@ -47,7 +47,7 @@ pub(crate) fn later_epoch(epoch: Epoch, floor: Epoch) -> Epoch {
 pub(crate) fn end_sessions_and_skip_ids(tx: &mut Tx<'_>, epoch_floor: Epoch) -> Result<(), Failure> {
     let sessions: Vec<SessionId> = rows::sessions(tx.view())?.into_iter().map(|(session, _)| session).collect();
     let mut journals: BTreeSet<ChunkId> =
-        rows::journals(tx.view())?.into_iter().map(|(_, journal)| journal.chunk).collect();
+        rows::journals(tx.view())?.into_iter().filter_map(|(_, journal)| journal.chunk).collect();
     for (session, journal) in session_journals(tx.view())? {
         journals.insert(journal.chunk);
         tx.put(SessionJournalRow::key(session), &SessionJournalRow { is_ending: true, ..journal })?;

@@ -69,7 +69,7 @@ pub(crate) fn expire(tx: &mut Tx<'_>, sessions: &[SessionId]) -> Result<(), Fail
 /// Seals the session's open chunks at their committed lengths, releases what it held, and deletes its replies. Journals
 /// stay open, because their length is not known until `RollForward`.
 fn end(tx: &mut Tx<'_>, session: SessionId) -> Result<(), Failure> {
-    let journals: BTreeSet<ChunkId> = {
+    let journals: BTreeSet<Option<ChunkId>> = {
         let journals = rows::journals(tx.view())?.into_iter();
         journals.filter(|(_, journal)| journal.session == session).map(|(_, journal)| journal.chunk).collect()
     };
@@ -77,7 +77,7 @@ fn end(tx: &mut Tx<'_>, session: SessionId) -> Result<(), Failure> {
         tx.event(Event::JournalLeft);
     }
     for chunk in rows::session_chunks(tx.view(), session)? {
-        if journals.contains(&chunk) {
+        if journals.contains(&Some(chunk)) {
             continue;
         }
         let row = rows::chunk(tx.view(), chunk)?

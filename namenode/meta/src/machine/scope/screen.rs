@@ -3,7 +3,7 @@
 
 use dfs_proto::msg::keys::Users;
 use dfs_proto::msg::meta::Op;
-use dfs_proto::{ChunkId, ErrorKind, InodeId, NodeId, WireError, XattrName};
+use dfs_proto::{ErrorKind, InodeId, NodeId, WireError, XattrName};
 
 use super::reach::any_user_may;
 use super::{Guard, check_inode, of_key, require_supported};
@@ -72,7 +72,7 @@ fn check(view: &dyn View, key: NodeId, op: &Op) -> Result<(), Failure> {
         Op::MakeDelegated { earlier, .. } => {
             earlier.files.iter().try_for_each(|file| require_no_set_id(view, key, file.inode))
         }
-        Op::BeginJournal { inode, chunk, .. } if *chunk != ChunkId::NONE => require_no_set_id(view, key, *inode),
+        Op::BeginJournal { inode, chunk: Some(_), .. } => require_no_set_id(view, key, *inode),
         Op::Lock { inode, .. } => require_openable(view, key, *inode),
         _ => Ok(()),
     }

@@ -12,8 +12,9 @@ use crate::state::view::{Fault, View};
 pub struct JournalRow {
     pub session: SessionId,
     /// The chunk with the journal records. It is open for the session; once it is sealed or deleted, none of its
-    /// records count. `ChunkId::NONE` if the delegation has no journal.
-    pub chunk: ChunkId,
+    /// records count. `None` if the delegation has no journal.
+    #[serde(with = "dfs_proto::compat::journal_chunk")]
+    pub chunk: Option<ChunkId>,
 }
 
 row!(JournalRow in Journals, key(inode: InodeId) = [inode]);
@@ -21,10 +22,6 @@ row!(JournalRow in Journals, key(inode: InodeId) = [inode]);
 impl JournalRow {
     /// Set in the `session` of a revoked journal and of its chunk. No such session exists, so it counts as ended.
     pub(crate) const REVOKED: u64 = 1 << 63;
-
-    pub fn journal(&self) -> Option<ChunkId> {
-        Some(self.chunk).filter(|chunk| *chunk != ChunkId::NONE)
-    }
 }
 
 pub fn journal(view: &dyn View, inode: InodeId) -> Result<Option<JournalRow>, Fault> {

@@ -38,7 +38,7 @@ fn moved(from: (InodeId, &str), to: (InodeId, &str), mode: RenameMode) -> Op {
 
 fn begin_journal(rig: &mut Rig, parent: InodeId, text: &str) -> Option<ErrorKind> {
     let inode = rig.create(parent, text).inode;
-    let op = Op::BeginJournal { inode, grant: rig.grant(inode), chunk: rig.allocate(1)[0] };
+    let op = Op::BeginJournal { inode, grant: rig.grant(inode), chunk: Some(rig.allocate(1)[0]) };
     kind_of(rig.op(op))
 }
 

@@ -16,9 +16,9 @@ fn with_journal(rig: &mut Rig) -> (InodeId, ChunkId) {
     (inode, chunk)
 }
 
-fn begin(rig: &mut Rig, inode: InodeId, chunk: ChunkId) -> Result<OpReply, dfs_proto::WireError> {
+fn begin(rig: &mut Rig, inode: InodeId, chunk: impl Into<Option<ChunkId>>) -> Result<OpReply, dfs_proto::WireError> {
     let grant = rig.grant(inode);
-    rig.op(Op::BeginJournal { inode, grant, chunk })
+    rig.op(Op::BeginJournal { inode, grant, chunk: chunk.into() })
 }
 
 fn extent(file_offset: u64, chunk: ChunkId, chunk_offset: u32, len: u32) -> Extent {
@@ -28,11 +28,11 @@ fn extent(file_offset: u64, chunk: ChunkId, chunk_offset: u32, len: u32) -> Exte
 fn roll_forward(
     rig: &mut Rig,
     inode: InodeId,
-    chunk: ChunkId,
+    chunk: impl Into<Option<ChunkId>>,
     version: u64,
     extents: Vec<Extent>,
 ) -> Option<ErrorKind> {
-    kind_of(rig.apply(Command::RollForward { inode, chunk, version, extents, mtime: None }))
+    kind_of(rig.apply(Command::RollForward { inode, chunk: chunk.into(), version, extents, mtime: None }))
 }
 
 fn delegations(value: u64) -> Command {
@@ -106,7 +106,7 @@ fn who_caches_a_file_hears_that_it_has_a_journal() {
     let inode = rig.write_new(InodeId::ROOT, "a", 500);
     let chunk = rig.allocate(1)[0];
     let grant = rig.grant(inode);
-    let command = rig.client(Op::BeginJournal { inode, grant, chunk }, vec![]);
+    let command = rig.client(Op::BeginJournal { inode, grant, chunk: Some(chunk) }, vec![]);
     let stamped = rig.command(command);
     assert_eq!(crate::machine::apply(&rig.state, &[stamped]).unwrap().changed, [vec![inode]]);
 }
@@ -173,13 +173,16 @@ fn a_delegation_without_a_journal_needs_the_setting_and_can_get_a_journal_later(
     let mut rig = Rig::new();
     let inode = rig.write_new(InodeId::ROOT, "a", 500);
     rig.apply(delegations(0)).unwrap();
-    assert_eq!(kind_of(begin(&mut rig, inode, ChunkId::NONE)), Some(ErrorKind::NotSupported));
+    assert_eq!(kind_of(begin(&mut rig, inode, None)), Some(ErrorKind::NotSupported));
     rig.apply(delegations(1)).unwrap();
-    begin(&mut rig, inode, ChunkId::NONE).unwrap();
+    begin(&mut rig, inode, None).unwrap();
     let chunk = rig.allocate(1)[0];
     begin(&mut rig, inode, chunk).unwrap();
-    begin(&mut rig, inode, ChunkId::NONE).unwrap();
-    assert_eq!(rows::journal(&rig.state, inode).unwrap(), Some(JournalRow { session: rig.session, chunk }));
+    begin(&mut rig, inode, None).unwrap();
+    assert_eq!(
+        rows::journal(&rig.state, inode).unwrap(),
+        Some(JournalRow { session: rig.session, chunk: Some(chunk) })
+    );
 }
 
 #[test]
@@ -188,14 +191,14 @@ fn delegations_without_a_journal_exclude_other_sessions_and_end_after_their_own(
     rig.apply(delegations(1)).unwrap();
     let files = ["a", "b"].map(|name| rig.write_new(InodeId::ROOT, name, 500));
     for inode in files {
-        begin(&mut rig, inode, ChunkId::NONE).unwrap();
+        begin(&mut rig, inode, None).unwrap();
     }
     let owner = rig.session;
     rig.open_session();
-    assert_eq!(kind_of(begin(&mut rig, files[0], ChunkId::NONE)), Some(ErrorKind::Delegated));
+    assert_eq!(kind_of(begin(&mut rig, files[0], None)), Some(ErrorKind::Delegated));
     rig.apply(Command::ExpireSessions { sessions: vec![owner] }).unwrap();
-    assert_eq!(roll_forward(&mut rig, files[0], ChunkId::NONE, 0, Vec::new()), None);
-    begin(&mut rig, files[0], ChunkId::NONE).unwrap();
+    assert_eq!(roll_forward(&mut rig, files[0], None, 0, Vec::new()), None);
+    begin(&mut rig, files[0], None).unwrap();
 }
 
 #[test]
@@ -203,7 +206,7 @@ fn a_leased_journal_blocks_its_own_session_which_cannot_discard_it_after_a_revoc
     let mut rig = Rig::new();
     let (inode, chunk) = (rig.write_new(InodeId::ROOT, "a", 500), rig.allocate(1)[0]);
     let begin = |rig: &mut Rig| {
-        let op = Op::BeginJournal { inode, grant: rig.grant(inode), chunk };
+        let op = Op::BeginJournal { inode, grant: rig.grant(inode), chunk: Some(chunk) };
         let command = Box::new(rig.client(op, vec![]));
         kind_of(rig.apply(Command::Qualified { qualifier: Qualifier::Leased, command }))
     };

@@ -115,7 +115,7 @@ fn a_file_with_a_journal_is_in_the_way() {
     let inode = rig.create(ROOT, "f").inode;
     let chunk = rig.allocate(1)[0];
     let grant = rig.grant(inode);
-    rig.op(Op::BeginJournal { inode, grant, chunk }).unwrap();
+    rig.op(Op::BeginJournal { inode, grant, chunk: Some(chunk) }).unwrap();
     assert_eq!(
         kind_of(rig.apply(Command::TakeSnapshot { name: name("s"), mark: 0, late: 0, anyway: false })),
         Some(ErrorKind::Delegated)

@@ -2,7 +2,7 @@ use dfs_proto::msg::delegation::{DelegationRequest, EarlierFiles};
 use dfs_proto::msg::gateway::{Condition, LeaseChange, NewFile};
 use dfs_proto::msg::meta::{NewNode, OpReply, Step};
 use dfs_proto::msg::protection::{FileChange, LEGAL_HOLD};
-use dfs_proto::{ChunkId, XattrMode, XattrValue};
+use dfs_proto::{XattrMode, XattrValue};
 
 use super::*;
 use crate::machine::reserved::{S3_HISTORY, S3_VERSION, S3_VERSIONING};
@@ -45,7 +45,7 @@ fn changes() -> (Rig, Vec<Op>) {
         step(truncate()),
         Op::Commit { chunks: Vec::new(), files: files(), hashes: None },
         Op::MakeDelegated { parent, name: name("new"), new, read: false, earlier },
-        Op::BeginJournal { inode, grant: grant(), chunk: ChunkId::NONE },
+        Op::BeginJournal { inode, grant: grant(), chunk: None },
         Op::Fallocate { inode, grant: grant(), offset: 0, len: 9, zero: true, keep_size: true },
         Op::CloneRange { source: other, source_grant, source_offset: 0, inode, grant: grant(), offset: 0, len: 9 },
         Op::Open { inode, read: false, write: true },
