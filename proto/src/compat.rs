@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::msg::meta::Hold;
+use crate::msg::meta::{Hold, LocateLen};
 use crate::{ChunkId, InodeId};
 
 /// No file has either of these numbers.
@@ -28,6 +28,19 @@ impl<'de> Deserialize<'de> for Hold {
             SKIP_TRASH => Hold::SkipTrash,
             inode => Hold::Inode(inode),
         })
+    }
+}
+
+impl Serialize for LocateLen {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        self.bytes().serialize(serializer)
+    }
+}
+
+impl<'de> Deserialize<'de> for LocateLen {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<LocateLen, D::Error> {
+        u64::deserialize(deserializer)
+            .map(|len| if len == u64::MAX { LocateLen::Sequential } else { LocateLen::Bytes(len) })
     }
 }
 
@@ -68,6 +81,12 @@ mod tests {
         assert_encoded_as(Hold::Inode(InodeId(7)), 7u64);
         assert_encoded_as(Hold::KeepInTrash, 0u64);
         assert_encoded_as(Hold::SkipTrash, u64::MAX);
+    }
+
+    #[test]
+    fn a_sequential_read_is_encoded_as_the_greatest_length() {
+        assert_encoded_as(LocateLen::Bytes(7), 7u64);
+        assert_encoded_as(LocateLen::Sequential, u64::MAX);
     }
 
     #[test]

@@ -186,10 +186,7 @@ pub const DELEGATED_MAX: usize = 2048;
 /// frame is dead.
 pub const COMPACTION_PIECES_MAX: usize = 8192;
 
-/// The `len` of a `Locate` by which a client reports that it is reading a fragmented range sequentially.
-pub const LOCATE_SEQUENTIAL: u64 = u64::MAX;
-
-/// The leader defragments the aligned region of this size around the offset of such a report.
+/// The leader defragments the aligned region of this size around the offset of a `LocateLen::Sequential`.
 pub const DEFRAGMENT_REGION_BYTES: u64 = CHUNK_MAX as u64;
 
 /// Source chunks of one compaction.

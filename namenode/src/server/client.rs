@@ -15,11 +15,10 @@ use dfs_meta::state::rows;
 use dfs_meta::state::rows::migration::migrations;
 use dfs_meta::state::rows::session_journals::open_journal;
 use dfs_meta::{Command, Reply};
-use dfs_proto::limits::REQUEST_GROUPS_MAX;
-use dfs_proto::limits::{LOCATE_SEQUENTIAL, OPEN_AHEAD_MAX};
+use dfs_proto::limits::{OPEN_AHEAD_MAX, REQUEST_GROUPS_MAX};
 use dfs_proto::msg::caching::locks_of;
 use dfs_proto::msg::hadoop::CallAttempt;
-use dfs_proto::msg::meta::{Answer, MetaReply, Op, OpReply, Query};
+use dfs_proto::msg::meta::{Answer, LocateLen, MetaReply, Op, OpReply, Query};
 use dfs_proto::msg::node::Order;
 use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::{Caller, ChunkId, Epoch, ErrorKind, InodeId, Name, NodeId, RequestId, SessionId, WireError};
@@ -454,7 +453,7 @@ pub async fn query(
     if let Ok(answer) = &mut answer {
         tokens::admit_answer(namenode, answer).await?;
     }
-    if let (Query::Locate { inode, offset, len: LOCATE_SEQUENTIAL, .. }, Ok(_)) = (&query, &answer) {
+    if let (Query::Locate { inode, offset, len: LocateLen::Sequential, .. }, Ok(_)) = (&query, &answer) {
         namenode.compaction_hints.read_sequentially(*inode, *offset);
     }
     settled(namenode, &query, &answer).await;

@@ -756,7 +756,7 @@ pub enum Query {
     /// Checks permission, answers `Opened`.
     Open { inode: InodeId, read: bool, write: bool } = 4,
     /// Answer: `Map`: the extents that overlap the range, with where their chunks are.
-    Locate { inode: InodeId, grant: Grant, offset: u64, len: u64 } = 5,
+    Locate { inode: InodeId, grant: Grant, offset: u64, len: LocateLen } = 5,
     /// Fresh locations and capabilities of chunks whose capability expired or whose replicas moved, or
     /// whose append capability must be renewed. Answer: `Chunks`.
     LocateChunks { inode: InodeId, grant: Grant, chunks: Vec<ChunkId> } = 6,
@@ -795,6 +795,20 @@ pub enum Query {
     EffectivePolicy { inode: InodeId } = 21,
     /// A bounded part of the tree `inode`, in the order of whole paths. Answer: `Keys`.
     ListKeys { inode: InodeId, listing: Box<KeyListing> } = 22,
+}
+
+/// How far a `Query::Locate` reaches.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum LocateLen {
+    Bytes(u64),
+    /// To the end of the file. The client also reports that it is reading a fragmented range sequentially.
+    Sequential,
+}
+
+impl LocateLen {
+    pub fn bytes(self) -> u64 {
+        if let LocateLen::Bytes(len) = self { len } else { u64::MAX }
+    }
 }
 
 impl Query {

@@ -4,7 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use dfs_proto::InodeId;
-use dfs_proto::limits::{DEFRAGMENT_REGION_BYTES, LOCATE_SEQUENTIAL};
+use dfs_proto::limits::DEFRAGMENT_REGION_BYTES;
+use dfs_proto::msg::meta::LocateLen;
 
 use crate::engine::client::Client;
 use crate::inode::readahead::BLOCK;
@@ -45,7 +46,7 @@ impl Client {
         tokio::spawn(async move {
             // The region may already have been defragmented: then the answer replaces the cached extents. No read depends
             // on it, so a failure is ignored.
-            if let Ok(map) = client.locate(&file, offset, LOCATE_SEQUENTIAL).await {
+            if let Ok(map) = client.locate(&file, offset, LocateLen::Sequential).await {
                 client.learn(&file, offset, u64::MAX, map);
             }
         });

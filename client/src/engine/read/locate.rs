@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dfs_proto::msg::meta::{Answer, ChunkLocation, FileMap, Query};
+use dfs_proto::msg::meta::{Answer, ChunkLocation, FileMap, LocateLen, Query};
 use dfs_proto::{Caller, ChunkId, ErrorKind, Extent, Grant};
 
 use crate::deadline::{Deadline, timed_out};
@@ -34,7 +34,7 @@ impl Client {
                 }
             };
             let len = (end - from).max(LOCATE_BYTES);
-            let map = self.locate(file, from, len).await?;
+            let map = self.locate(file, from, LocateLen::Bytes(len)).await?;
             self.learn(file, from, from.saturating_add(len), map);
             if deadline.passed() {
                 return Err(timed_out("locating the file's data"));
@@ -66,9 +66,10 @@ impl Client {
         renew_bytes: u32,
     ) -> Result<Option<ChunkLocation>> {
         let (inode, &Extent { file_offset, chunk, chunk_offset, len }) = (file.inode, extent);
+        let renewed = LocateLen::Bytes(len.max(renew_bytes).into());
         // A restricted key gets capabilities only for the bytes of a range of the file.
         let ask = |grant| match self.key.is_restricted() {
-            true => Query::Locate { inode, grant, offset: file_offset, len: u64::from(len.max(renew_bytes)) },
+            true => Query::Locate { inode, grant, offset: file_offset, len: renewed },
             false => Query::LocateChunks { inode, grant, chunks: vec![chunk] },
         };
         match self.ask_about(file, ask).await {
@@ -85,7 +86,7 @@ impl Client {
     }
 
     /// Asks the leader for the extents in `len` bytes at `offset`.
-    pub(super) async fn locate(self: &Arc<Self>, file: &FileState, offset: u64, len: u64) -> Result<FileMap> {
+    pub(super) async fn locate(self: &Arc<Self>, file: &FileState, offset: u64, len: LocateLen) -> Result<FileMap> {
         let reply = self.ask_about(file, |grant| Query::Locate { inode: file.inode, grant, offset, len }).await?;
         expect_reply!(reply, Answer::Map(map) => map, "Locate")
     }
@@ -112,7 +113,7 @@ impl Client {
 
     /// Fails with `Stale` if the snapshot of an open file is gone, even if a later one has its inode numbers.
     pub async fn require_same_snapshot(self: &Arc<Self>, file: &FileState) -> Result<()> {
-        let map = self.locate(file, 0, 1).await?;
+        let map = self.locate(file, 0, LocateLen::Bytes(1)).await?;
         let mut inner = file.inner.lock();
         let differs = map.version != inner.attr.version;
         inner.record_superseded(differs);

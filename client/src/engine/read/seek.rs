@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use dfs_proto::Extent;
+use dfs_proto::msg::meta::LocateLen;
 
 use crate::deadline::timed_out;
 use crate::engine::client::Client;
@@ -76,7 +77,7 @@ impl Client {
                 return Err(timed_out("locating the file's data"));
             }
             // Ask for the whole rest, because a hole may be many TiB long.
-            let map = self.locate(file, at, until - at).await?;
+            let map = self.locate(file, at, LocateLen::Bytes(until - at)).await?;
             self.learn(file, at, until, map);
             file.inner.lock().require_not_superseded()?;
         }

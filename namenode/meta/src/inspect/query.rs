@@ -141,7 +141,9 @@ fn dispatch(
         Query::ReadDir { inode, after, limit, attrs } => read_dir(view, asker, *inode, *after, *limit, *attrs),
         Query::Open { inode, read, write } => open(view, asker, nodes, *inode, *read, *write).map(Answer::Opened),
         Query::OpenAhead { inode, others } => open_ahead(view, asker, nodes, *inode, others),
-        Query::Locate { inode, grant, offset, len } => locate::locate(view, asker, nodes, *inode, grant, *offset, *len),
+        Query::Locate { inode, grant, offset, len } => {
+            locate::locate(view, asker, nodes, *inode, grant, *offset, len.bytes())
+        }
         Query::LocateChunks { inode, grant, chunks } => {
             locate::locate_chunks(view, asker, nodes, *inode, grant, chunks)
         }

@@ -81,7 +81,7 @@ pub(crate) fn rotate(tx: &mut Tx<'_>, now: Timestamp, key: &CapabilityKey) -> Re
 
 #[cfg(test)]
 mod tests {
-    use dfs_proto::msg::meta::{Answer, Query};
+    use dfs_proto::msg::meta::{Answer, LocateLen, Query};
 
     use super::*;
     use crate::machine::command::Command;
@@ -117,7 +117,8 @@ mod tests {
         let inode = rig.write_new(InodeId::ROOT, "file", 10);
         let grant = rig.grant(inode);
         (0..2 * KEYS_MAX).for_each(|_| rotated(&mut rig));
-        let Ok(Answer::Map(map)) = rig.query(Query::Locate { inode, grant, offset: 0, len: 10 }) else {
+        let Ok(Answer::Map(map)) = rig.query(Query::Locate { inode, grant, offset: 0, len: LocateLen::Bytes(10) })
+        else {
             panic!("the grant was refused")
         };
         let accepted = ChunkKeys::read(&rig.state).unwrap().accepted(rig.now());

@@ -73,7 +73,7 @@ pub(super) fn answer(
         }
         Query::Locate { grant, offset, len, .. } => {
             locate::require_grant(view, asker, inode, grant)?;
-            locate::locate_granted(&snapshot_view, asker, nodes, own, *offset, *len)
+            locate::locate_granted(&snapshot_view, asker, nodes, own, *offset, len.bytes())
         }
         Query::LocateChunks { grant, chunks, .. } => {
             locate::require_grant(view, asker, inode, grant)?;

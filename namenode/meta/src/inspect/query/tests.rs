@@ -1,5 +1,5 @@
 use dfs_proto::limits::{LOCATE_EXTENTS_MAX, OPENED_EXTENTS_MAX};
-use dfs_proto::msg::meta::{NewNode, OpReply};
+use dfs_proto::msg::meta::{LocateLen, NewNode, OpReply};
 use dfs_proto::{Access, Capability, ChunkId, SetAttr};
 
 use super::*;
@@ -15,7 +15,7 @@ fn page(rig: &Rig, inode: InodeId, after: u64, limit: u32, attrs: bool) -> Resul
 }
 
 fn map(rig: &Rig, inode: InodeId, offset: u64, len: u64) -> dfs_proto::msg::meta::FileMap {
-    match rig.query(Query::Locate { inode, grant: rig.grant(inode), offset, len }) {
+    match rig.query(Query::Locate { inode, grant: rig.grant(inode), offset, len: LocateLen::Bytes(len) }) {
         Ok(Answer::Map(map)) => map,
         other => panic!("{other:?}"),
     }
@@ -70,7 +70,7 @@ fn opening_checks_permission_once_and_proves_it_with_a_grant() {
     rig.become_root();
     rig.chmod(file, 0).unwrap();
     rig.become_user(5, 5);
-    assert!(rig.query(Query::Locate { inode: file, grant, offset: 0, len: 9 }).is_ok());
+    assert!(rig.query(Query::Locate { inode: file, grant, offset: 0, len: LocateLen::Bytes(9) }).is_ok());
     assert_eq!(kind_of(rig.query(Query::Access { inode: file, mask: 4 })), Some(ErrorKind::AccessDenied));
 }
 
@@ -140,7 +140,7 @@ fn replicas_on_live_nodes_come_first() {
     let mut rig = Rig::new();
     let file = rig.write_new(ROOT, "f", 10);
     let asker = Asker { caller: &rig.caller, session: rig.session, holder: HOLDER, now: rig.now() };
-    let query = Query::Locate { inode: file, grant: rig.grant(file), offset: 0, len: 10 };
+    let query = Query::Locate { inode: file, grant: rig.grant(file), offset: 0, len: LocateLen::Bytes(10) };
     let liveness = |node| match node {
         node if node == NODES[0] => Liveness::Dead,
         node if node == NODES[1] => Liveness::Suspect,

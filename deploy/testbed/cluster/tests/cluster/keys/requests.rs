@@ -20,8 +20,8 @@ use dfs_proto::msg::history::{HistoryRequest, SnapshotChange};
 use dfs_proto::msg::keys::{KeyInfo, KeyRequest, Renewal, Scope};
 use dfs_proto::msg::listing::{KeyListing, KeyRange};
 use dfs_proto::msg::meta::{
-    Fencing, FileCommit, FileRead, LockClaim, LockMode, LockOwner, LockRange, LockSpace, MetaRequest, NewNode, Op,
-    Query, RenameMode, Step,
+    Fencing, FileCommit, FileRead, LocateLen, LockClaim, LockMode, LockOwner, LockRange, LockSpace, MetaRequest,
+    NewNode, Op, Query, RenameMode, Step,
 };
 use dfs_proto::msg::node::{Heartbeat, NodeRequest};
 use dfs_proto::msg::placement::PlacementRequest;
@@ -317,7 +317,7 @@ fn queries(Scene { at, home, snapshots, past_root, .. }: &Scene) -> Rows<Query> 
         Reads: Open { inode, read: true, write: false },
         Writes: Open { inode, read: false, write: true },
         Reads: OpenAhead { inode, others: vec![home.file] },
-        Reads: Locate { inode, grant: at.grant.clone(), offset: 0, len: 9 },
+        Reads: Locate { inode, grant: at.grant.clone(), offset: 0, len: LocateLen::Bytes(9) },
         Reads: LocateChunks { inode, grant: at.grant.clone(), chunks: vec![at.extent.chunk] },
         Reads: Locations { inode, offset: 0, len: 9 },
         Reads: Access { inode, mask: 4 },

@@ -8,7 +8,7 @@ use std::time::Duration;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::keys::{KeyReply, KeyRequest};
-use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Query};
+use dfs_proto::msg::meta::{Answer, LocateLen, MetaReply, MetaRequest, Query};
 use dfs_proto::msg::rotation::Generations;
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, NodeId};
 
@@ -93,7 +93,7 @@ fn revoking_a_namenode_ends_the_grants_of_restricted_keys_and_programs_keep_thei
     let Ok(MetaReply::Answer(Answer::Opened(file))) = file else { panic!("{file:?}") };
 
     admin.run(&["cluster", "revoke", "nn2"]);
-    let refusal = query(Query::Locate { inode, grant: file.grant.clone(), offset: 0, len: 1 }).err();
+    let refusal = query(Query::Locate { inode, grant: file.grant.clone(), offset: 0, len: LocateLen::Bytes(1) }).err();
     // This session is not renewed, so it may expire on a busy machine.
     let kind = refusal.map(|error| error.kind);
     assert!(matches!(kind, Some(ErrorKind::CapabilityExpired | ErrorKind::SessionExpired)), "{kind:?}");

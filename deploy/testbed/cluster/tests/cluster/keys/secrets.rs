@@ -5,7 +5,7 @@ use std::net::UdpSocket;
 
 use dfs_proto::limits::DIGEST_SHARDS;
 use dfs_proto::msg::data::{ChunkRanges, DataRequest};
-use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Query};
+use dfs_proto::msg::meta::{Answer, LocateLen, MetaReply, MetaRequest, Query};
 use dfs_proto::msg::node::{Heartbeat, NodeReply, NodeRequest};
 use dfs_proto::msg::stripes::{MemberAt, StripeLayout, StripeTicket};
 use dfs_proto::{
@@ -52,7 +52,7 @@ fn locate_with_own_grant(peer: &Peer, secret: &CapabilityKey) -> Option<ErrorKin
     let found = query(Query::Lookup { parent: InodeId::ROOT, name: Name::new("sample").unwrap() });
     let Ok(MetaReply::Answer(Answer::Attr(attr))) = found else { panic!("{found:?}") };
     let grant = Grant::sign(secret, attr.inode, session, true, false);
-    query(Query::Locate { inode: attr.inode, grant, offset: 0, len: 6 }).err().map(|error| error.kind)
+    query(Query::Locate { inode: attr.inode, grant, offset: 0, len: LocateLen::Bytes(6) }).err().map(|error| error.kind)
 }
 
 #[test]
