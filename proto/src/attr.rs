@@ -141,19 +141,29 @@ pub enum SetTime {
 }
 
 /// The user on whose behalf a request is made. Namenodes trust it from peers with a client certificate.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct Caller {
     pub uid: u32,
     pub gid: u32,
     /// Supplementary groups: at most 1,024, or `limits::GROUPS_MAX` for a client with `write_behind`.
     pub groups: Vec<u32>,
+    /// The user whom the change feed records instead of `uid`.
+    pub author: Option<u32>,
+    /// For a write through open files: the user who wrote each file, if known, or one entry for all files. An empty list
+    /// means that the caller wrote them all.
+    pub writers: Option<Vec<Option<u32>>>,
 }
 
 impl Caller {
-    pub const ROOT: Caller = Caller { uid: 0, gid: 0, groups: Vec::new() };
+    pub const ROOT: Caller = Caller::new(0, 0, Vec::new());
 
+    pub const fn new(uid: u32, gid: u32, groups: Vec<u32>) -> Caller {
+        Caller { uid, gid, groups, author: None, writers: None }
+    }
+
+    /// This tests the encoded groups, because `apply` must decide as the releases that wrote the log did.
     pub fn in_group(&self, gid: u32) -> bool {
-        self.gid == gid || self.groups.contains(&gid)
+        self.gid == gid || self.encoded_groups().contains(&gid)
     }
 }
 

@@ -2,6 +2,8 @@
 //!
 //! Logs and rows store these numbers, so they cannot change. Give a new value a [tag](crate::tags) instead.
 
+mod caller;
+
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::msg::meta::{Hold, LocateLen};

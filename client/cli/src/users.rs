@@ -43,7 +43,7 @@ pub fn identity(text: &str) -> Result<Caller> {
         Failure::usage(format!("user {uid} has no group on this machine")).hint(format!("name one, as in {uid}:{uid}"))
     })?;
     let groups = user.and_then(|user| getgrouplist(&CString::new(user.name).ok()?, user.gid).ok());
-    Ok(Caller { uid, gid, groups: groups.into_iter().flatten().map(|group| group.as_raw()).collect() })
+    Ok(Caller::new(uid, gid, groups.into_iter().flatten().map(|group| group.as_raw()).collect()))
 }
 
 /// The user of a new key. The groups that `--groups` has named replace its supplementary groups.
@@ -115,7 +115,7 @@ mod tests {
 
     #[test]
     fn a_user_without_an_account_needs_a_group() {
-        assert_eq!(identity("3999999:7").unwrap(), Caller { uid: 3_999_999, gid: 7, groups: Vec::new() });
+        assert_eq!(identity("3999999:7").unwrap(), Caller::new(3_999_999, 7, Vec::new()));
         assert!(identity("3999999").is_err() && identity(":7").is_err());
         assert_eq!(identity("root").unwrap().gid, 0);
     }

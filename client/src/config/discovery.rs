@@ -51,7 +51,7 @@ pub fn default_cluster_file() -> PathBuf {
 pub fn caller() -> Caller {
     let groups = rustix::process::getgroups().unwrap_or_default().into_iter().map(|group| group.as_raw()).collect();
 
-    Caller { uid: rustix::process::geteuid().as_raw(), gid: rustix::process::getegid().as_raw(), groups }
+    Caller::new(rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw(), groups)
 }
 
 /// What a mount shows.

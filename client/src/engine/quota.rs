@@ -269,7 +269,7 @@ impl Client {
     /// Checks an append that is larger than any allowance. Unlike a write, it cannot be done in parts.
     async fn require_free_bytes(self: &Arc<Self>, file: &FileState, needed: u64) -> Result<()> {
         let (Ownership { uid, gid }, file) = (ownership_of(&file.inner.lock().attr), file.inode);
-        let report = self.limits_of(&Caller { uid, gid, groups: Vec::new() }, file).await?;
+        let report = self.limits_of(&Caller::new(uid, gid, Vec::new()), file).await?;
         let owners = report.into_iter().flat_map(|report| report.owners);
         let of_owners = owners.filter_map(|usage| Some((usage.free_bytes()?, Some(usage.owner)))).min();
         let directories = self.effective_policy(file).await?.directories;

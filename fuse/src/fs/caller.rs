@@ -85,7 +85,7 @@ impl Requester {
     pub fn caller(self) -> Caller {
         let has_none = self.uid == 0 || self.thread == 0 || self.squashed;
         let groups = if has_none { Vec::new() } else { groups_of(self.thread) };
-        Caller { uid: self.uid, gid: self.gid, groups }
+        Caller::new(self.uid, self.gid, groups)
     }
 }
 
@@ -284,6 +284,6 @@ mod tests {
     #[test]
     fn a_caller_that_is_gone_has_no_groups() {
         let caller = Requester { uid: 1000, gid: 1000, thread: u32::MAX, squashed: false }.caller();
-        assert_eq!(caller, Caller { uid: 1000, gid: 1000, groups: Vec::new() });
+        assert_eq!(caller, Caller::new(1000, 1000, Vec::new()));
     }
 }

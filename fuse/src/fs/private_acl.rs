@@ -99,7 +99,7 @@ mod tests {
             let all = [Who::Owner, Who::User(1), Who::User(2), Who::OwningGroup, Who::Group(1), Who::Group(2), Who::Mask, Who::Others];
             let acl = PosixAcl::from_entries(all.into_iter().zip(rights)).unwrap();
             let widest = |gid| {
-                let users = [(2, 2), (2, 3), (3, 2), (3, 3)].map(|(uid, other)| Caller { uid, gid, groups: vec![other] });
+                let users = [(2, 2), (2, 3), (3, 2), (3, 3)].map(|(uid, other)| Caller::new(uid, gid, vec![other]));
                 (0..8u8).rfind(|rights| users.iter().all(|user| acl.permits((1, 1), user, *rights))).unwrap()
             };
             let [.., mask, others] = rights;

@@ -170,7 +170,7 @@ impl Fs {
 
     async fn reopen(&self, inode: InodeId, mode: OpenMode, (uid, gid): (u32, u32)) -> Handle {
         // A descriptor keeps its access, whatever the file's mode is now.
-        let caller = if self.lacks_root { Caller { uid, gid, groups: Vec::new() } } else { Caller::ROOT };
+        let caller = if self.lacks_root { Caller::new(uid, gid, Vec::new()) } else { Caller::ROOT };
         match restart::reopen(&self.dfs, &caller, inode, mode).await {
             Ok(file) => Handle::File(Arc::new(self.inherit_file(file, (uid, gid)))),
             Err(error) => {

@@ -28,7 +28,7 @@ pub(super) fn is_refusal(error: &Error) -> bool {
 
 /// The owner of an inode as a caller. Unlike root, the namenode refuses it if the owner has changed since.
 pub(super) fn owner_of(attr: &Attr) -> Caller {
-    Caller { uid: attr.uid, gid: attr.gid, groups: Vec::new() }
+    Caller::new(attr.uid, attr.gid, Vec::new())
 }
 
 impl Requester {
@@ -131,7 +131,7 @@ impl Fs {
         let directory = self.dfs.getattr(&Caller::ROOT, parent).await?;
         if directory.mode & GROUP_MAY_ADD == GROUP_MAY_ADD {
             // The usual case, which needs no request in a delegated directory: the directory's group may create files in it.
-            let member = Caller { groups: vec![directory.gid], ..caller };
+            let member = Caller::new(caller.uid, caller.gid, vec![directory.gid]);
             match self.dfs.make(&member, parent, name, node.clone(), mode, options).await {
                 Err(error) if is_refusal(&error) => {}
                 done => return done,

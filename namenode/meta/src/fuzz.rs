@@ -18,7 +18,7 @@ pub fn acl(input: &[u8]) {
         let stored = acl.encode().expect("a valid list can be stored");
         assert_eq!(Acl::parse(stored.as_bytes()).ok().flatten().as_ref(), Some(&acl));
         let group_or_others = ((acl.mode() >> 3 | acl.mode()) & 7) as u8;
-        for wanted in (1..8).filter(|wanted| acl.permits(0, &Caller { uid: 1, gid: 1, groups: vec![2] }, *wanted)) {
+        for wanted in (1..8).filter(|wanted| acl.permits(0, &Caller::new(1, 1, vec![2]), *wanted)) {
             assert_eq!(wanted & !group_or_others, 0);
         }
     }

@@ -108,7 +108,7 @@ impl Rig {
     }
 
     pub fn become_user(&mut self, uid: u32, gid: u32) {
-        self.caller = Caller { uid, gid, groups: Vec::new() };
+        self.caller = Caller::new(uid, gid, Vec::new());
     }
 
     pub fn become_root(&mut self) {

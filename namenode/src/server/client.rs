@@ -599,7 +599,7 @@ pub async fn report_bad(
 }
 
 pub(super) fn check_caller(caller: &Caller) -> Result<(), WireError> {
-    if caller.groups.len() > REQUEST_GROUPS_MAX {
+    if caller.encoded_groups().len() > REQUEST_GROUPS_MAX {
         return Err(WireError::new(
             ErrorKind::InvalidArgument,
             format!("the caller is in more than {REQUEST_GROUPS_MAX} groups"),

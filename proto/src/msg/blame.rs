@@ -52,12 +52,7 @@ impl Author {
     }
 }
 
-/// Not the ID of any user or group. In a caller's groups it begins the list of writers, and in that list it stands for an
-/// unknown user.
-const NO_ID: u32 = u32::MAX;
-
-/// The caller of a write through open files, with the user of each file. Root's groups decide nothing, so every release
-/// accepts the list there, also in the steps of sequences and journals. See CONSISTENCY.md, section 15.8.
+/// The caller of a write through open files, with the user of each file. See CONSISTENCY.md, section 15.8.
 pub fn root_for_writers(mut writers: Vec<Option<u32>>) -> Caller {
     if writers.iter().all(|writer| *writer == writers[0]) {
         writers.truncate(1);
@@ -65,46 +60,30 @@ pub fn root_for_writers(mut writers: Vec<Option<u32>>) -> Caller {
     if writers.is_empty() || writers.len() >= GROUPS_MAX {
         writers = vec![None];
     }
-    let listed = writers.into_iter().map(|writer| writer.unwrap_or(NO_ID));
-    Caller { groups: [NO_ID].into_iter().chain(listed).collect(), ..Caller::ROOT }
+    Caller { writers: Some(writers), ..Caller::ROOT }
 }
 
-pub fn lists_writers(caller: &Caller) -> bool {
-    caller.groups.contains(&NO_ID)
-}
-
-/// The user who wrote the file at this position of the caller's operation. An empty list says that the caller has written
-/// them all.
+/// The user who wrote the file at this position of the caller's operation. Only root may name other users.
 pub fn writer(caller: &Caller, position: usize) -> Option<u32> {
-    let listed = match caller.groups.splitn(2, |group| *group == NO_ID).nth(1)? {
-        [] => caller.uid,
-        _ if caller.uid != 0 => return None,
+    match caller.writers.as_deref()? {
+        [] => (caller.uid != u32::MAX).then_some(caller.uid),
+        _ if caller.uid != 0 => None,
         [all] => *all,
         each => *each.get(position)?,
-    };
-    (listed != NO_ID).then_some(listed)
+    }
 }
-
-/// The upper halves of two group IDs whose lower halves are the author's ID. The ID itself would grant a real group's rights.
-/// They descend, and the groups of a process ascend.
-const AUTHOR_TAGS: [u32; 2] = [0xfffe, 0xfffd];
 
 /// A caller with the rights of `caller`, whose changes the feed records as those of the user `author`.
 pub fn on_behalf(mut caller: Caller, author: u32) -> Caller {
-    if author_of(&caller) != author && !lists_writers(&caller) && caller.groups.len() + 2 <= GROUPS_MAX {
-        caller
-            .groups
-            .splice(..0, [(AUTHOR_TAGS[0] << 16) | (author >> 16), (AUTHOR_TAGS[1] << 16) | (author & 0xffff)]);
+    if author_of(&caller) != author && caller.writers.is_none() && caller.encoded_groups().len() + 2 <= GROUPS_MAX {
+        caller.author = Some(author);
     }
     caller
 }
 
 /// The user for whom the caller acts.
 pub fn author_of(caller: &Caller) -> u32 {
-    match caller.groups[..] {
-        [high, low, ..] if [high >> 16, low >> 16] == AUTHOR_TAGS => (high << 16) | (low & 0xffff),
-        _ => caller.uid,
-    }
+    caller.author.unwrap_or(caller.uid)
 }
 
 /// The name under which another group's feed records its part of a snapshot, as a snapshot of its root.
@@ -119,9 +98,9 @@ mod tests {
     #[test]
     fn a_caller_names_its_author_without_joining_that_group() {
         for author in [0, 7, 4102, 70_000, u32::MAX] {
-            let caller = on_behalf(Caller { uid: 7, gid: 8, groups: vec![9] }, author);
+            let caller = on_behalf(Caller::new(7, 8, vec![9]), author);
             assert_eq!((caller.uid, author_of(&caller)), (7, author));
-            assert!(caller.in_group(9) && !caller.in_group(author) && !lists_writers(&caller));
+            assert!(caller.in_group(9) && !caller.in_group(author) && caller.writers.is_none());
         }
         assert_eq!(writer(&on_behalf(root_for_writers(vec![Some(7)]), 8), 0), Some(7));
     }
@@ -132,12 +111,12 @@ mod tests {
         for writers in [[Some(7); 3], [None; 3], [Some(0), None, Some(7)]] {
             assert_eq!(read(root_for_writers(writers.into())), writers);
         }
-        let user = || Caller { uid: 7, gid: 7, groups: vec![8] };
-        assert_eq!(read(Caller { groups: vec![8, NO_ID], ..user() }), [Some(7); 3]);
+        let user = || Caller::new(7, 7, vec![8]);
+        assert_eq!(read(Caller { writers: Some(Vec::new()), ..user() }), [Some(7); 3]);
         for caller in [
             Caller::ROOT,
             user(),
-            Caller { groups: vec![NO_ID, 8], ..user() },
+            Caller { writers: Some(vec![Some(8)]), ..user() },
             root_for_writers((0..).take(GROUPS_MAX).map(Some).collect()),
         ] {
             assert_eq!(read(caller), [None; 3]);

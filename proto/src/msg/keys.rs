@@ -77,20 +77,20 @@ impl Users {
     pub fn map(self, caller: &Caller) -> Cow<'_, Caller> {
         match self {
             Users::Any => Cow::Borrowed(caller),
-            Users::RootSquash if caller.uid == 0 => Cow::Owned(Caller { uid: NOBODY, gid: NOBODY, groups: Vec::new() }),
+            Users::RootSquash if caller.uid == 0 => Cow::Owned(Caller::new(NOBODY, NOBODY, Vec::new())),
             Users::RootSquash if caller.in_group(0) => Cow::Owned(Caller {
-                uid: caller.uid,
                 gid: if caller.gid == 0 { NOBODY } else { caller.gid },
                 groups: caller.groups.iter().copied().filter(|group| *group != 0).collect(),
+                ..caller.clone()
             }),
             Users::RootSquash => Cow::Borrowed(caller),
-            Users::Only { uid, gid } => Cow::Owned(Caller { uid, gid, groups: Vec::new() }),
+            Users::Only { uid, gid } => Cow::Owned(Caller::new(uid, gid, Vec::new())),
         }
     }
 
     /// The user that `uid` becomes.
     pub fn map_uid(self, uid: u32) -> u32 {
-        self.map(&Caller { uid, gid: NOBODY, groups: Vec::new() }).uid
+        self.map(&Caller::new(uid, NOBODY, Vec::new())).uid
     }
 }
 
@@ -172,7 +172,7 @@ pub enum KeyReply {
 /// As [`Users::map`], for a key that has the supplementary groups `groups`.
 pub fn map_caller<'a>(users: Users, groups: &[u32], caller: &'a Caller) -> Cow<'a, Caller> {
     match users {
-        Users::Only { uid, gid } => Cow::Owned(Caller { uid, gid, groups: groups.to_vec() }),
+        Users::Only { uid, gid } => Cow::Owned(Caller::new(uid, gid, groups.to_vec())),
         Users::Any | Users::RootSquash => users.map(caller),
     }
 }
@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     fn caller(uid: u32, gid: u32, groups: &[u32]) -> Caller {
-        Caller { uid, gid, groups: groups.to_vec() }
+        Caller::new(uid, gid, groups.to_vec())
     }
 
     #[test]

@@ -973,7 +973,7 @@ mod tests {
     use crate::limits::CONTROL_FRAME_MAX;
 
     fn steps(op: Op) -> Op {
-        let caller = Caller { uid: 0, gid: 0, groups: Vec::new() };
+        let caller = Caller::new(0, 0, Vec::new());
         Op::Batch { steps: vec![Step { at: Timestamp::default(), caller, inode: None, op }] }
     }
 

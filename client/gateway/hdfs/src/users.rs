@@ -98,7 +98,7 @@ impl Users {
             true => Caller::ROOT,
             false => match self.account(name).await? {
                 // This name also stands for a client that gives none, and some machines lack its account.
-                None if name != "nobody" => Caller { uid: UNKNOWN, gid: UNKNOWN, groups: Vec::new() },
+                None if name != "nobody" => Caller::new(UNKNOWN, UNKNOWN, Vec::new()),
                 account => squash(account),
             },
         };
@@ -136,7 +136,7 @@ impl Users {
         match (self.accounts.get(name.to_owned()).await?, &self.registry) {
             (None, Some(registry)) => {
                 let uid = registry.id(name).await?;
-                Ok(Some(Caller { uid, gid: uid, groups: Vec::new() }))
+                Ok(Some(Caller::new(uid, uid, Vec::new())))
             }
             (account, _) => Ok(account),
         }
@@ -148,7 +148,7 @@ impl Users {
             return Ok(Caller::ROOT);
         }
         let account = self.account(&self.user_name(uid).await).await?.filter(|account| account.uid == uid);
-        Ok(squash(account.or(Some(Caller { uid, gid: NOBODY, groups: Vec::new() }))))
+        Ok(squash(account.or(Some(Caller::new(uid, NOBODY, Vec::new())))))
     }
 
     /// For an owner or an ACL entry.
@@ -223,20 +223,20 @@ fn account(name: String) -> nix::Result<Option<Caller>> {
         (None, Some(uid)) => User::from_uid(Uid::from_raw(uid))?,
         (user, _) => user,
     };
-    let Some(user) = user else { return Ok(number(&name).map(|uid| Caller { uid, gid: NOBODY, groups: Vec::new() })) };
+    let Some(user) = user else { return Ok(number(&name).map(|uid| Caller::new(uid, NOBODY, Vec::new()))) };
     let groups = getgrouplist(&CString::new(user.name).map_err(|_| nix::Error::EINVAL)?, user.gid)?;
     let groups = groups.into_iter().map(Gid::as_raw).collect();
-    Ok(Some(Caller { uid: user.uid.as_raw(), gid: user.gid.as_raw(), groups }))
+    Ok(Some(Caller::new(user.uid.as_raw(), user.gid.as_raw(), groups)))
 }
 
 /// Takes away user 0 and group 0, under whatever name they were claimed.
 fn squash(account: Option<Caller>) -> Caller {
     match account {
-        Some(Caller { uid, gid, mut groups }) if uid != 0 => {
+        Some(Caller { uid, gid, mut groups, .. }) if uid != 0 => {
             groups.retain(|gid| *gid != 0);
-            Caller { uid, gid: if gid == 0 { NOBODY } else { gid }, groups }
+            Caller::new(uid, if gid == 0 { NOBODY } else { gid }, groups)
         }
-        _ => Caller { uid: NOBODY, gid: NOBODY, groups: Vec::new() },
+        _ => Caller::new(NOBODY, NOBODY, Vec::new()),
     }
 }
 
@@ -302,8 +302,8 @@ mod tests {
 
     #[test]
     fn group_0_is_squashed_too() {
-        let squashed = squash(Some(Caller { uid: 7, gid: 0, groups: vec![0, 8] }));
-        assert_eq!(squashed, Caller { uid: 7, gid: NOBODY, groups: vec![8] });
+        let squashed = squash(Some(Caller::new(7, 0, vec![0, 8])));
+        assert_eq!(squashed, Caller::new(7, NOBODY, vec![8]));
     }
 
     #[tokio::test]

@@ -21,7 +21,7 @@ use crate::store::{Store, Target};
 use crate::versions::entry::{READ, SEARCH};
 
 /// Also the caller of every request without a signature.
-pub static GUEST: Caller = Caller { uid: GUEST_ID, gid: GUEST_ID, groups: Vec::new() };
+pub static GUEST: Caller = Caller::new(GUEST_ID, GUEST_ID, Vec::new());
 
 pub fn is_guest(caller: &Caller) -> bool {
     caller.uid == GUEST_ID
@@ -182,7 +182,7 @@ impl Store {
         }
         match self.dfs.access(&GUEST, place.last().inode, 4).await {
             Err(error) if !is_gone(&error) => Err(error.into()),
-            _ => write(Caller { uid, gid, groups: Vec::new() }).await,
+            _ => write(Caller::new(uid, gid, Vec::new())).await,
         }
     }
 

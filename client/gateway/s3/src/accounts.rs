@@ -62,11 +62,11 @@ impl GroupSource {
             // This machine may never have had the account, as in a container.
             None => return caller,
         };
-        Caller {
-            uid: caller.uid,
-            gid: if *primary { gid } else { caller.gid },
-            groups: if *supplementary { groups } else { caller.groups },
-        }
+        Caller::new(
+            caller.uid,
+            if *primary { gid } else { caller.gid },
+            if *supplementary { groups } else { caller.groups },
+        )
     }
 }
 

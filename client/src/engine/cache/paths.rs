@@ -89,7 +89,7 @@ mod tests {
     }
 
     fn user(uid: u32, gid: u32) -> Caller {
-        Caller { uid, gid, groups: Vec::new() }
+        Caller::new(uid, gid, Vec::new())
     }
 
     fn directory(inode: InodeId, mode: u16) -> Attr {

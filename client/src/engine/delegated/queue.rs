@@ -294,7 +294,7 @@ impl Queue {
 fn weight(step: &Step) -> usize {
     const FIXED: usize = 128;
     FIXED
-        + size_of_val(&step.caller.groups[..])
+        + size_of_val(&step.caller.encoded_groups()[..])
         + match &step.op {
             Op::MakeMasked { name, node: NewNode::Symlink(target), .. } => name.as_bytes().len() + target.len(),
             Op::MakeMasked { name, .. } => name.as_bytes().len(),

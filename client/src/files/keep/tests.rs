@@ -14,11 +14,8 @@ fn permits(access: &Access, user: &Caller, rights: u8) -> bool {
 
 /// Every user, with every set of groups, and every request.
 fn requests() -> impl Iterator<Item = (Caller, u8)> {
-    let user = |uid, set: u32| Caller {
-        uid,
-        gid: 99,
-        groups: GROUPS.filter(|gid| set >> (gid - GROUPS.start) & 1 == 1).collect(),
-    };
+    let user =
+        |uid, set: u32| Caller::new(uid, 99, GROUPS.filter(|gid| set >> (gid - GROUPS.start) & 1 == 1).collect());
     let users = (USERS.start..=USERS.end).flat_map(move |uid| (0..16).map(move |set| user(uid, set)));
     users.flat_map(|user| (1..8).map(move |rights| (user.clone(), rights)))
 }

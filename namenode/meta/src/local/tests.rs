@@ -132,8 +132,7 @@ fn what_a_session_has_done_by_itself_the_cluster_comes_to_as_well() {
         let kinds = if seed % 2 == 0 { 12 } else { 8 };
         let mut dice = Dice(seed);
         let names = &["a", "b", "c", "d", "e"][..if kinds == 8 { 2 } else { 5 }];
-        let callers =
-            [Caller::ROOT, Caller { uid: 7, gid: 7, groups: vec![8] }, Caller { uid: 9, gid: 8, groups: Vec::new() }];
+        let callers = [Caller::ROOT, Caller::new(7, 7, vec![8]), Caller::new(9, 8, Vec::new())];
         let mut inodes = vec![pair.top];
         let mut done = 0;
         for round in 0..600 {

@@ -89,11 +89,11 @@ pub(crate) fn record_writers(tx: &mut Tx<'_>, caller: &Caller, op: &Op) {
     if !tx.has_feed {
         return;
     }
-    tx.author = Some(blame::author_of(caller)).filter(|author| *author != caller.uid);
+    tx.author = caller.author.filter(|author| *author != caller.uid);
     let files: Vec<_> = match op {
         Op::Commit { files, .. } => files.iter().map(|file| file.inode).collect(),
         Op::MakeDelegated { earlier, .. } => earlier.files.iter().map(|file| file.inode).collect(),
-        Op::SetAttr { inode, .. } if blame::lists_writers(caller) => vec![*inode],
+        Op::SetAttr { inode, .. } if caller.writers.is_some() => vec![*inode],
         _ => Vec::new(),
     };
     tx.writers =

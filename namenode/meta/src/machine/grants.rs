@@ -70,7 +70,7 @@ fn has_grants(view: &dyn View, inode: InodeId, row: &InodeRow) -> Result<bool, F
 }
 
 fn guest_rights(view: &dyn View, inode: InodeId, row: &InodeRow) -> Result<u8, Fault> {
-    let guest = Caller { uid: S3_GUEST_ID, gid: S3_GUEST_ID, groups: Vec::new() };
+    let guest = Caller::new(S3_GUEST_ID, S3_GUEST_ID, Vec::new());
     [READ, EXECUTE].into_iter().try_fold(0, |rights, right| {
         Ok(if permission::allows(view, inode, row, &guest, right)? { rights | right } else { rights })
     })

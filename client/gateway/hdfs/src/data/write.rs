@@ -144,7 +144,7 @@ impl Connection {
 }
 
 async fn open(fs: &Fs, request: &WriteBlock, claims: &Claims, scheme: Scheme) -> Result<Target, Exception> {
-    let caller = Caller { uid: claims.uid, gid: claims.gid, groups: Vec::new() };
+    let caller = Caller::new(claims.uid, claims.gid, Vec::new());
     let (inode, mut epoch, mut acknowledged) = (InodeId(claims.inode), claims.epoch.unwrap_or_default(), 0);
     if request.stage == STAGE_STREAMING_RECOVERY {
         // The previous gateway may still hold packets, and could commit them after the file has been closed.

@@ -231,7 +231,7 @@ mod tests {
             "parents":[[1,{"inode":5,"uid":7,"gid":8,"mode":456,"acl":[]}]]}"#;
         let entry: Entry = serde_json::from_str(json).unwrap();
         assert_eq!(entry.id(), VersionId::Numbered { position: 2, unique: 9 });
-        let may = |(uid, gid, rights)| entry.parents_permit(&Caller { uid, gid, groups: Vec::new() }, rights);
+        let may = |(uid, gid, rights)| entry.parents_permit(&Caller::new(uid, gid, Vec::new()), rights);
         assert_eq!([(7, 1, READ), (6, 8, SEARCH), (6, 8, READ), (6, 1, SEARCH)].map(may), [true, true, false, false]);
     }
 }

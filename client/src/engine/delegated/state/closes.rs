@@ -68,7 +68,7 @@ impl State {
     /// The write came after steps that the namenode will apply after its commit. One more step restores the write's times.
     /// It is the owner's step, because the key may not allow root.
     fn restore_times(&mut self, file: &Attr, written: Timestamp) {
-        let (inode, owner) = (file.inode, Caller { uid: file.uid, gid: file.gid, groups: Vec::new() });
+        let (inode, owner) = (file.inode, Caller::new(file.uid, file.gid, Vec::new()));
         let op = Op::SetAttr {
             inode,
             set: SetAttr { mtime: Some(SetTime::At(written)), ..SetAttr::default() },

@@ -119,7 +119,7 @@ fn what_is_sent_at_once_fits_into_a_frame_whoever_did_it_and_whatever_it_was() {
         Op::RemoveXattr { inode, name: attribute },
         Op::Release { inodes: vec![inode; BATCH_STEPS_MAX] },
     ];
-    let caller = Caller { uid: 1000, gid: 1000, groups: vec![7; GROUPS_MAX] };
+    let caller = Caller::new(1000, 1000, vec![7; GROUPS_MAX]);
     for op in ops {
         let step = Step { at: Timestamp::default(), caller: caller.clone(), inode: Some(inode), op };
         let mut state = State::default();

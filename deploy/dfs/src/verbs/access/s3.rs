@@ -112,7 +112,7 @@ async fn list(context: &Context, dfs: &Dfs) -> Result {
     }
     let mut table = Table::new(["ACCESS KEY", "USER", "GROUPS", "CREATED"]);
     for (key, is_disabled) in all {
-        let Caller { uid, gid, groups } = &key.caller;
+        let Caller { uid, gid, groups, .. } = &key.caller;
         let groups = std::iter::once(gid).chain(groups.iter().filter(|other| *other != gid));
         let groups: Vec<_> = groups.map(|gid| users::group_name(*gid)).collect();
         let created = units::local_time(created(key)) + if is_disabled { " (disabled)" } else { "" };
@@ -147,7 +147,7 @@ fn created(key: &AccessKey) -> Timestamp {
 }
 
 fn object(key: &AccessKey) -> Value {
-    let Caller { uid, gid, groups } = &key.caller;
+    let Caller { uid, gid, groups, .. } = &key.caller;
     json!({
         "access_key": key.id,
         "user": users::user_name(*uid),

@@ -126,7 +126,7 @@ async fn removal(bed: &Bed, a: &Dfs) {
     for directory in [bed.mount(), top.clone()] {
         fs::set_permissions(directory, fs::Permissions::from_mode(0o777)).unwrap();
     }
-    let stranger = Caller { uid: 4711, gid: 4711, groups: Vec::new() };
+    let stranger = Caller::new(4711, 4711, Vec::new());
     let refused = a.remove_tree(&stranger, InodeId::ROOT, &name("tree")).await;
     assert_eq!(refused.unwrap_err().kind, ErrorKind::AccessDenied);
     let inode = a.resolve(ROOT, "/tree").await.unwrap().inode;

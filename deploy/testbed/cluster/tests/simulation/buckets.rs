@@ -30,7 +30,7 @@ const OWNER: Caller = user(5);
 const GUEST: Caller = user(S3_GUEST_ID);
 
 const fn user(uid: u32) -> Caller {
-    Caller { uid, gid: uid, groups: Vec::new() }
+    Caller::new(uid, uid, Vec::new())
 }
 
 pub fn on_a_cluster(test: impl AsyncFnOnce(&Bed) -> Result<()>) {

@@ -119,7 +119,7 @@ fn listings_are_cached_and_hide_no_change() {
                 ensure!(is_current, "step {step}: {:?}, not {:?}", &cached[2096..], &stored[2096..]);
             }
         }
-        let user = Caller { uid: 1, gid: 1, groups: Vec::new() };
+        let user = Caller::new(1, 1, Vec::new());
         for mode in [0o755, 0o700] {
             mount.setattr(&ROOT, dir, SetAttr { mode: Some(mode), ..SetAttr::default() }, None).await?;
             list(&server, &ROOT, dir).await?;

@@ -24,7 +24,7 @@ use crate::bed::{Bed, Hardware};
 use crate::in_virtual_time;
 
 const ROOT: Caller = Caller::ROOT;
-const USER: Caller = Caller { uid: 5, gid: 5, groups: Vec::new() };
+const USER: Caller = Caller::new(5, 5, Vec::new());
 
 /// The paths below `/top`. Each file contains its absolute path.
 const TREE: [&str; 5] = ["", "j", "j/d", "j/d/in", "out"];

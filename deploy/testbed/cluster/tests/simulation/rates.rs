@@ -16,7 +16,7 @@ use crate::commits::{mkdir, name};
 use crate::data_path::simulate;
 
 const ROOT: Caller = Caller::ROOT;
-const USER: Caller = Caller { uid: 1001, gid: 1001, groups: Vec::new() };
+const USER: Caller = Caller::new(1001, 1001, Vec::new());
 
 pub async fn set(admin: &Dfs, consumer: Consumer, resource: Resource, per_s: Option<u64>) -> dfs_client::Result<()> {
     rates::limits(admin, Some(LimitChange { consumer, per_s: [(resource, per_s)].into() })).await.map(drop)

@@ -128,7 +128,7 @@ pub async fn of_the_name_of_a_delegated_directory() -> Result<()> {
 
 pub async fn after_changes() -> Result<()> {
     let bed = Bed::start(TWO_MOUNTS).await?;
-    let (mount, other, user) = (&bed.clients[0].dfs, &bed.observer, Caller { uid: 5, gid: 5, groups: Vec::new() });
+    let (mount, other, user) = (&bed.clients[0].dfs, &bed.observer, Caller::new(5, 5, Vec::new()));
     let dir = mkdir(other, InodeId::ROOT, "dir").await?;
     other.set_quota(dir, Quota { bytes: Some(100), files: None }).await?;
     mount.getattr(&ROOT, dir).await?;

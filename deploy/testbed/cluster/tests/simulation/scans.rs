@@ -43,7 +43,7 @@ fn a_file_beyond_the_caches_costs_one_request_and_its_early_open_hides_no_change
 
 async fn scan_and_change() -> Result<()> {
     let bed = Bed::start(1).await?;
-    let (other, user) = (&bed.observer, Caller { uid: 5, gid: 5, groups: Vec::new() });
+    let (other, user) = (&bed.observer, Caller::new(5, 5, Vec::new()));
     let dir = mkdir(other, InodeId::ROOT, "set").await?;
     let mut files: Vec<_> = (0..FILES).map(|number| number.to_string()).collect();
     for text in &files {

@@ -121,7 +121,7 @@ fn files_are_opened_ahead_only_for_whom_they_would_be_opened() {
     let (wanted, next) = (rig.write_new(ROOT, "wanted", 10), rig.write_new(ROOT, "next", 10));
     let (secret, folder) = (rig.write_new(ROOT, "secret", 10), rig.mkdir(ROOT, "folder").inode);
     rig.chmod(secret, 0o600).unwrap();
-    rig.caller = Caller { uid: 77, gid: 77, groups: Vec::new() };
+    rig.caller = Caller::new(77, 77, Vec::new());
     let others = vec![secret, folder, InodeId(9999), next];
     let Ok(Answer::OpenedAhead { opened, others }) = rig.query(Query::OpenAhead { inode: wanted, others }) else {
         panic!("not opened")

@@ -207,7 +207,7 @@ fn the_copy_enforces_and_inherits_the_acls_of_a_delegated_directory() {
     let old = pair.rig.create(top, "old").inode;
     pair.rig.set_xattr(old, "user.x", b"1").unwrap();
     pair.acquire(request(top, "old")).unwrap();
-    let user = |uid| Caller { uid, gid: uid, groups: Vec::new() };
+    let user = |uid| Caller::new(uid, uid, Vec::new());
     assert_eq!(kind_of(pair.here(&user(6), make(top, "new", NewNode::File))), Some(ErrorKind::AccessDenied));
     pair.here(&user(5), make(top, "new", NewNode::File)).unwrap();
     pair.here(&user(5), rename(top, "old", top, "renamed")).unwrap();

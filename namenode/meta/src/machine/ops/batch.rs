@@ -41,7 +41,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, steps: &[Step]) -> Res
     for (index, step) in steps.iter().enumerate() {
         let truncated = truncated_by(&step.op).filter(|_| may_truncate);
         let is_added = truncated.is_some() || is_journaled && matches!(step.op, Op::Commit { hashes: Some(_), .. });
-        if index < changes && !may_be_step(&step.op) && !is_added || step.caller.groups.len() > GROUPS_MAX {
+        if index < changes && !may_be_step(&step.op) && !is_added || step.caller.encoded_groups().len() > GROUPS_MAX {
             return Err(refuse(ErrorKind::Malformed, "this operation is not allowed in a sequence"));
         }
         let touched = Touched::by_op(&step.op);

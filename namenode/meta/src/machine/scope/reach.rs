@@ -170,7 +170,7 @@ pub(super) fn any_user_may(
     match users {
         _ if may_act_as(users, row.uid) => Ok(true),
         Users::Only { uid, gid } => {
-            permission::allows(view, inode, row, &Caller { uid, gid, groups: guard.groups.clone() }, access)
+            permission::allows(view, inode, row, &Caller::new(uid, gid, guard.groups.clone()), access)
         }
         Users::Any | Users::RootSquash => {
             // With an ACL the group bits are its mask, which limits every named user and group.

@@ -376,7 +376,7 @@ fn a_closed_directory_above_a_junction_protects_its_trash_and_snapshots() {
         pair.second.apply(take(target, text)).unwrap();
         pair.finish();
         taken.push(rows::snapshots_row(&pair.second.state).unwrap().unwrap().last);
-        let user = Caller { uid: 5, gid: 5, groups: vec![] };
+        let user = Caller::new(5, 5, vec![]);
         let listed = lists::list(&pair.first.state, (HOLDER, &user), ROOT, JunctionId(0));
         assert!(
             matches!(listed, Ok(Ok(JunctionReply::List { list, .. })) if list[0].path.is_some() == (mode == 0o755))

@@ -143,7 +143,7 @@ mod tests {
         let shared = PosixAcl::new(0o750, None).unwrap().with_user(7, 7);
         let edited = PosixAcl(shared.0.with_mode(0o700)).with_user(8, 5);
         let stored = PosixAcl::new(0, Some(&edited.encode().unwrap())).unwrap();
-        let may_read = |uid| stored.0.permits(1, &Caller { uid, gid: 1, groups: Vec::new() }, 4);
+        let may_read = |uid| stored.0.permits(1, &Caller::new(uid, 1, Vec::new()), 4);
         assert_eq!([6, 7, 8].map(may_read), [false, false, true]);
     }
 }

@@ -78,7 +78,7 @@ fn something_new_gets_what_both_list_and_mode_give() {
 #[test]
 fn the_one_entry_that_fits_best_decides() {
     let list = parsed("u::rwx,u:5:rw,u:6:,g::r,g:70:w,g:71:rw,m::rw,o::x");
-    let user = |uid, gid, groups: &[u32]| Caller { uid, gid, groups: groups.to_vec() };
+    let user = |uid, gid, groups: &[u32]| Caller::new(uid, gid, groups.to_vec());
     // caller, wanted, permitted; the file's group is 20
     for (caller, wanted, permitted) in [
         (user(5, 20, &[]), 6, true),
@@ -125,7 +125,7 @@ proptest! {
     fn a_minimal_list_permits_what_its_mode_does(mode in 0u16..0o1000, gid in 20u32..22, also in 20u32..22, wanted in 0u8..8) {
         let list = parsed("u::,g::,o::").with_mode(mode);
         prop_assert_eq!(list.mode(), mode);
-        let caller = Caller { uid: 7, gid, groups: vec![also] };
+        let caller = Caller::new(7, gid, vec![also]);
         let class = if caller.in_group(20) { mode >> 3 } else { mode };
         prop_assert_eq!(list.permits(20, &caller, wanted), bits(class) & wanted == wanted);
     }

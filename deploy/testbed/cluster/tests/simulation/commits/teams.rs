@@ -144,7 +144,7 @@ pub async fn under_limits_of_owners() -> Result<()> {
     create(&bed.observer, InodeId::ROOT, "first").await?;
     sleep(IDLE).await;
     let create = async |number: usize, users: usize| {
-        let user = Caller { uid: (1 + number % users) as u32, gid: 9, groups: Vec::new() };
+        let user = Caller::new((1 + number % users) as u32, 9, Vec::new());
         let options = MakeOptions { exclusive: true, open: Some(OpenMode::WRITE), ..MakeOptions::default() };
         let made = mount.make(&user, dir, &name(&number.to_string()), NewNode::File, 0o644, options).await?;
         let file = made.file.expect("it was opened");

@@ -70,7 +70,7 @@ impl Owned {
         let (number, uid, directory) = (dice.between(1, 10), dice.between(1, 3) as u32, dice.between(0, 2) as usize);
         let (name, gid) = (name(&number.to_string()), if directory == PROJECT { PROJECT_GID } else { uid });
         let Some(old) = self.0.get(&number).copied() else {
-            let user = Caller { uid, gid: uid, groups: Vec::new() };
+            let user = Caller::new(uid, uid, Vec::new());
             let made = mount.make(&user, directories[directory], &name, NewNode::File, 0o666, MakeOptions::default());
             return self.expect(number, File { directory, uid, gid, bytes: 0 }, made.await.map(drop));
         };

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::World;
 use super::plan::Feature;
 
-const LIMITED: Caller = Caller { uid: 7007, gid: 7007, groups: Vec::new() };
+const LIMITED: Caller = Caller::new(7007, 7007, Vec::new());
 const PER_S: u64 = 10;
 
 pub async fn set_limit(admin: &Dfs) -> Result<()> {

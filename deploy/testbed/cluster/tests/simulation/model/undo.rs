@@ -84,9 +84,8 @@ async fn around_the_tree(dfs: &Dfs, job: &Dfs, has_junction: bool) -> Result<()>
 async fn through_a_grant(dfs: &Dfs, gateway: &Dfs) -> Result<()> {
     let top = dfs.mkdir_all(&ROOT, BUCKET, 0o755).await?.inode;
     dfs.setattr(&ROOT, top, SetAttr { uid: Some(4101), ..SetAttr::default() }, None).await?;
-    let [owner, guest] = [4101, 4102].map(|uid| {
-        Bucket::new(gateway.clone(), vec![name(TOP)], "bucket", Caller { uid, gid: uid, groups: Vec::new() })
-    });
+    let [owner, guest] = [4101, 4102]
+        .map(|uid| Bucket::new(gateway.clone(), vec![name(TOP)], "bucket", Caller::new(uid, uid, Vec::new())));
     let grant =
         r#"{"Effect":"Allow","Principal":{"AWS":"4102"},"Action":"s3:PutObject","Resource":"arn:aws:s3:::bucket/*"}"#;
     owner.set_policy(&[grant.into()]).await?;

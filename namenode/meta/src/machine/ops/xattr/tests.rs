@@ -230,7 +230,7 @@ fn only_the_owner_sets_an_acl_and_loses_set_group_id_by_it() {
     rig.become_root();
     rig.set_attr(file, SetAttr { uid: Some(5), gid: Some(9), ..SetAttr::default() }).unwrap();
     rig.chmod(file, 0o2777).unwrap();
-    rig.caller = Caller { uid: 5, gid: 5, groups: vec![9] };
+    rig.caller = Caller::new(5, 5, vec![9]);
     assert_eq!(rig.set_xattr(file, ACCESS, &list).unwrap().mode, 0o2767);
     rig.become_user(5, 5);
     assert_eq!(rig.set_xattr(file, ACCESS, &list).unwrap().mode, 0o767);
@@ -266,14 +266,14 @@ fn an_acl_decides_at_every_door() {
     let cut = SetAttr { size_bytes: Some(0), ..SetAttr::default() };
     assert_eq!(kind_of(rig.set_attr(file, cut.clone())), Some(ErrorKind::AccessDenied));
     // A member of the named group through a supplementary group.
-    rig.caller = Caller { uid: 6, gid: 6, groups: vec![1, 70] };
+    rig.caller = Caller::new(6, 6, vec![1, 70]);
     assert!(may(&rig, file, 6));
     rig.set_attr(file, cut).unwrap();
     assert_eq!(kind_of(rig.lookup(dir, "f")), Some(ErrorKind::AccessDenied));
     // The mask, which `chmod` sets, removes the right from all of them at once.
     rig.become_root();
     rig.chmod(file, 0o600).unwrap();
-    rig.caller = Caller { uid: 6, gid: 6, groups: vec![1, 70] };
+    rig.caller = Caller::new(6, 6, vec![1, 70]);
     assert!(!may(&rig, file, 4));
 }
 

@@ -18,8 +18,8 @@ use crate::bed::Bed;
 use crate::commits::{mkdir, open_or_create};
 use crate::model::{ROOT, name};
 
-const MEMBER: Caller = Caller { uid: 5, gid: 5, groups: Vec::new() };
-const STRANGER: Caller = Caller { uid: 6, gid: 6, groups: Vec::new() };
+const MEMBER: Caller = Caller::new(5, 5, Vec::new());
+const STRANGER: Caller = Caller::new(6, 6, Vec::new());
 
 /// New files in one burst of the writer, which keeps as many.
 const BURST: usize = 5;
