@@ -7,7 +7,7 @@ mod caller;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::msg::meta::{Hold, LocateLen};
-use crate::{ChunkId, InodeId};
+use crate::{ChunkId, InodeId, RequestId};
 
 /// No file has either of these numbers.
 const KEEP_IN_TRASH: InodeId = InodeId(0);
@@ -43,6 +43,16 @@ impl<'de> Deserialize<'de> for LocateLen {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<LocateLen, D::Error> {
         u64::deserialize(deserializer)
             .map(|len| if len == u64::MAX { LocateLen::Sequential } else { LocateLen::Bytes(len) })
+    }
+}
+
+impl RequestId {
+    /// A session's own requests never reach this number, so any process can continue after it to close the session.
+    pub const LAST_OWN_NUMBER: u64 = u64::MAX / 2;
+
+    /// Whether a `CloseSession` with this ID ends a session whose pending changes were not stored.
+    pub fn abandons_session(self) -> bool {
+        self.number > RequestId::LAST_OWN_NUMBER
     }
 }
 

@@ -89,7 +89,7 @@ impl Session {
     /// used.
     pub fn of_another(session: SessionId) -> Session {
         let grant = SessionGrant { session, lease_ms: 0, min_copies: 0, default_replication: 0 };
-        let numbers = Numbers { last: dfs_proto::msg::mounts::ABANDONING_NUMBER, outstanding: BTreeSet::new() };
+        let numbers = Numbers { last: RequestId::LAST_OWN_NUMBER, outstanding: BTreeSet::new() };
         Session { numbers: Mutex::new(numbers), ..Session::new(grant, Moment::now()) }
     }
 

@@ -325,7 +325,7 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         }
         _ => None,
     };
-    if closes_session && id.number > dfs_proto::msg::mounts::ABANDONING_NUMBER {
+    if closes_session && id.abandons_session() {
         await_replay(namenode, id.session)?;
         Box::pin(super::losses::record_ends(namenode, &[id.session])).await?;
     }

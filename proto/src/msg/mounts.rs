@@ -4,9 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::SessionId;
 
-/// A `CloseSession` with a higher request number ends a session whose pending changes were not stored.
-pub const ABANDONING_NUMBER: u64 = u64::MAX / 2;
-
 /// Whether a mount may have pending changes from now on.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct MountState {
