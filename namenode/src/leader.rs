@@ -49,7 +49,7 @@ pub use leader_term::LeaderTerm;
 pub use lock_waits::{LockWaits, RENEWAL, Verdict};
 pub use losses::Losses;
 pub use nodes::{Nodes, Patience};
-pub use opens::{Knowledge, Leaving, Opens, Removing};
+pub use opens::{Knowledge, Leaving, Making, Opens, Removing};
 pub use orders::Orders;
 pub use pause::{PAUSE_MAX, Paused, WritePause};
 pub use placer::{ClassAnswer, Placer, class_space};

@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_meta::machine::delegated::Touched;
+use dfs_meta::machine::effects::Effects;
 use dfs_proto::msg::meta::{Answer, NewNode, Op, OpReply, Query, RenameMode};
 use dfs_proto::{Attr, Caller, Grant, InodeId, Name, SessionId};
 use dfs_rpc::Moment;
@@ -394,7 +395,7 @@ impl Client {
                         // A change of a name must not overtake anything that the client did before it. Nor may a
                         // truncation: the queue may have a backup copy of the file.
                         let truncates = matches!(&*op, Op::SetAttr { set, .. } if set.size_bytes.is_some());
-                        let is_ordered = truncates || !Touched::by_op(op).names.is_empty();
+                        let is_ordered = truncates || !Effects::of(op).touched.names.is_empty();
                         let after = if is_ordered { self.delegated.state.read().last() } else { after };
                         self.sent(after, deadline).await?;
                         let mut open = [&left[..], &open].concat();

@@ -17,6 +17,7 @@ use dfs_proto::{
 use crate::inspect::query::{self, Asker};
 use crate::machine::apply::{Client, perform};
 use crate::machine::delegated::Touched;
+use crate::machine::effects::Effects;
 use crate::machine::ops::batch::may_be_step;
 use crate::machine::tx::Tx;
 use crate::machine::{rules, xattrs};
@@ -161,7 +162,7 @@ impl LocalTree {
     }
 
     pub fn route_op(&self, op: &Op) -> Result<Routed, Fault> {
-        let routed = self.route(&Touched::by_op(op))?;
+        let routed = self.route(&Effects::of(op).touched)?;
         let needs_leader = routed == Routed::Here
             && (!may_be_step(op)
                 || self.removed_partial(op)?.is_some()
@@ -308,7 +309,7 @@ impl LocalTree {
         let mut tx = Tx::open(&self.view)?;
         tx.totals.next_inode = InodeId(self.numbers.front().map_or(0, |range| range.start));
         let client = Client { session: self.session, caller, now, knowledge: None, chosen: None, qualifier: None };
-        let reply = match tx.attempt(|tx| perform(tx, &client, op, &[]))? {
+        let reply = match tx.attempt(|tx| perform(tx, &client, op, &Effects::of(op).touched, &[]))? {
             Ok(reply) => reply,
             Err(error) => return Ok(Err(error)),
         };

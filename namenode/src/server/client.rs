@@ -21,11 +21,13 @@ use dfs_proto::msg::hadoop::CallAttempt;
 use dfs_proto::msg::meta::{Answer, LocateLen, MetaReply, Op, OpReply, Query};
 use dfs_proto::msg::node::Order;
 use dfs_proto::msg::qualifier::Qualifier;
+use dfs_proto::msg::tokens::Token;
 use dfs_proto::{Caller, ChunkId, Epoch, ErrorKind, InodeId, Name, NodeId, RequestId, SessionId, WireError};
+use tokio::sync::MutexGuard;
 use tokio::time::Instant;
 use tracing::{debug, info};
 
-use crate::leader::{self, Knowledge, Recall};
+use crate::leader::{self, Access, Allocating, Knowledge, Making, Recall};
 use crate::namenode::Namenode;
 use crate::raft::Kept;
 use crate::server::migration::pause;
@@ -107,7 +109,6 @@ pub async fn renew(namenode: &Namenode, holder: NodeId, session: SessionId) -> R
 }
 
 /// A mutation that a session asks for.
-#[derive(Clone)]
 pub struct Mutation {
     pub id: RequestId,
     pub acked_below: u64,
@@ -121,7 +122,6 @@ pub struct Mutation {
 }
 
 /// Where a mutation comes from.
-#[derive(Clone)]
 pub enum Origin {
     Session(Option<Qualifier>),
     /// The session is a gateway's, and acts for a Hadoop client.
@@ -148,7 +148,7 @@ pub async fn resume_call(
 /// touches.
 pub async fn mutate(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutation) -> Result<MetaReply, WireError> {
     let groups = super::groups::access::affected_by(namenode, &mutation.op)?;
-    let reply = mutate_recalling(namenode, holder, mutation).await?;
+    let reply = mutate_recalling(namenode, holder, &mutation, &Effects::of(&mutation.op)).await?;
     if !groups.is_empty() {
         Box::pin(super::groups::access::enforce(namenode, groups)).await;
     }
@@ -158,22 +158,22 @@ pub async fn mutate(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutation
 async fn mutate_recalling(
     namenode: &Arc<Namenode>,
     holder: NodeId,
-    mutation: Mutation,
+    mutation: &Mutation,
+    effects: &Effects<'_>,
 ) -> Result<MetaReply, WireError> {
-    if let Op::Commit { files, .. } = &mutation.op {
-        let (session, bytes) = (mutation.id.session, files.iter().map(|file| file.inode).collect());
-        return commit(namenode, holder, mutation, session, bytes).await;
+    if matches!(mutation.op, Op::Commit { .. }) {
+        return commit(namenode, holder, mutation, effects).await;
     }
-    let touched = Touched::by_op(&mutation.op);
+    let touched = &effects.touched;
     // The client commits nothing else during a `MakeDelegated`, so that must not wait for a recall. After any refusal the
     // client sends an ordinary create.
-    if touched == Touched::default() || matches!(mutation.op, Op::MakeDelegated { .. }) {
-        return mutate_once(namenode, holder, mutation).await;
+    if *touched == Touched::default() || matches!(mutation.op, Op::MakeDelegated { .. }) {
+        return mutate_once(namenode, holder, mutation, effects).await;
     }
     let (mut recall, mut place) = (Recall::of_session(namenode, mutation.id.session), None);
     loop {
         let in_the_way = |view: &dyn dfs_meta::View| {
-            let mut held = delegated::in_the_way(view, mutation.id.session, &touched)?;
+            let mut held = delegated::in_the_way(view, mutation.id.session, touched)?;
             // A repeated `BeginJournal` must not wait for the leased journal that it has begun.
             held.retain(|(_, holder)| {
                 *holder != mutation.id.session || !matches!(mutation.op, Op::BeginJournal { .. })
@@ -187,12 +187,12 @@ async fn mutate_recalling(
             place = Some(namenode.recalls.queue(*inode).await);
         }
         if recall.shared(in_the_way).await? {
-            match mutate_once(namenode, holder, mutation.clone()).await {
+            match mutate_once(namenode, holder, mutation, effects).await {
                 // Another session got a delegation in the meantime.
                 Err(error) if error.kind == ErrorKind::Delegated => {}
                 outcome => {
                     if shows_what_was(&outcome) {
-                        let mut inodes = namenode.read(|view| concerned(view, &touched))?;
+                        let mut inodes = namenode.read(|view| concerned(view, touched))?;
                         inodes.extend(touched.locks.iter().copied().map(locks_of));
                         namenode.cache_registry.settled(&inodes).await;
                     }
@@ -224,17 +224,16 @@ fn concerned(view: &dyn dfs_meta::View, touched: &Touched<'_>) -> Result<Vec<Ino
 async fn commit(
     namenode: &Arc<Namenode>,
     holder: NodeId,
-    mutation: Mutation,
-    session: SessionId,
-    bytes: Vec<InodeId>,
+    mutation: &Mutation,
+    effects: &Effects<'_>,
 ) -> Result<MetaReply, WireError> {
-    let outcome = mutate_once(namenode, holder, mutation).await;
+    let outcome = mutate_once(namenode, holder, mutation, effects).await;
     match &outcome {
         Err(error) if error.kind == ErrorKind::Delegated => {
-            let touched = Touched { bytes, ..Touched::default() };
-            leader::recall_all(namenode, namenode.read(|view| delegated::in_the_way(view, session, &touched))?);
+            let held = namenode.read(|view| delegated::in_the_way(view, mutation.id.session, &effects.touched))?;
+            leader::recall_all(namenode, held);
         }
-        Err(_) => namenode.cache_registry.settled(&bytes).await,
+        Err(_) => namenode.cache_registry.settled(&effects.touched.bytes).await,
         Ok(_) => {}
     }
     outcome
@@ -279,12 +278,47 @@ fn check_mutation(
     Ok(Ok(Checked { has_migrations, needs_count, target }))
 }
 
-/// One attempt at a mutation. It checks the sender, completes and replicates the command, and signs the grants and
-/// capabilities in the reply.
-async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutation) -> Result<MetaReply, WireError> {
-    let Mutation { id, acked_below, caller, mut op, cache_stream, from, origin } = mutation;
+/// What the admission of a mutation has decided, and the guards that it holds.
+struct Admitted<'a> {
+    target: Target,
+    placement: Vec<Vec<NodeId>>,
+    /// The ranges that a mount commits under its tokens.
+    committed: Vec<(InodeId, Vec<Token>)>,
+    accesses: Arc<Vec<Access>>,
+    large_move: Option<moves::Admitted>,
+    turn: Option<MutexGuard<'a, ()>>,
+    allocating: Option<Allocating<'a>>,
+    making: Option<Arc<Making>>,
+}
+
+/// One attempt at a mutation.
+async fn mutate_once(
+    namenode: &Arc<Namenode>,
+    holder: NodeId,
+    mutation: &Mutation,
+    effects: &Effects<'_>,
+) -> Result<MetaReply, WireError> {
+    let mut admitted = admit(namenode, holder, mutation, effects).await?;
+    let reply = propose(namenode, mutation, effects, &mut admitted).await?;
+    complete(namenode, holder, mutation, effects, admitted, reply).await
+}
+
+fn refusal_logger(mutation: &Mutation, effects: &Effects<'_>) -> impl Fn(&WireError) + Copy + use<> {
+    let (id, uid, op) = (mutation.id, mutation.caller.uid, effects.name);
+    move |error| info!(target: "audit", request = id.number, session = %id.session, uid, op, %error, "mutation refused")
+}
+
+/// Checks the sender and the operation, waits for whatever must precede it, and places its chunks.
+async fn admit<'a>(
+    namenode: &'a Arc<Namenode>,
+    holder: NodeId,
+    mutation: &Mutation,
+    effects: &Effects<'_>,
+) -> Result<Admitted<'a>, WireError> {
+    let &Mutation { id, ref caller, ref op, from, ref origin, .. } = mutation;
+    let refused = refusal_logger(mutation, effects);
     namenode.leading()?;
-    let hinders_snapshot = match (&op, &origin) {
+    let hinders_snapshot = match (op, origin) {
         (Op::BeginJournal { .. }, _) => namenode.snapshots.is_taking(),
         (Op::Batch { steps }, Origin::Session(Some(_))) => steps.is_empty() && namenode.snapshots.spans_groups(),
         _ => false,
@@ -292,51 +326,39 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
     if hinders_snapshot {
         return Err(WireError::new(ErrorKind::NotPermitted, "cannot start a journal while a snapshot is being taken"));
     }
-    check_caller(&caller)?;
+    check_caller(caller)?;
     heard(namenode, holder, id.session).await?;
-    if let Origin::Session(Some(Qualifier::Reclaim { from })) = &origin
+    if let Origin::Session(Some(Qualifier::Reclaim { from })) = origin
         && namenode.read(|view| rows::session(view, *from))?.is_some()
     {
         return Err(WireError::new(ErrorKind::Unavailable, format!("session {from} has not ended yet")));
     }
-    let effects = Effects::of(&op);
-    let Effects { name, grows, locks, returns_delegation, detaches_tree, closes_session, .. } = effects;
     let is_committing_mount = !effects.commits.is_empty() && namenode.term.tokens.uses_tokens(id.session);
     let committed = if is_committing_mount { tokens::written_ranges(effects.commits) } else { Vec::new() };
-    let caching_names =
-        cache_stream.filter(|_| effects.reports_entries).map(|cache_stream| (cache_stream, effects.owned_entries()));
-    let [opened, unlinked] =
-        [effects.opens, effects.unlinks].map(|entry| entry.map(|(parent, name)| (parent, name.clone())));
-    let refused = |error: &WireError| {
-        info!(
-            target: "audit", request = id.number, session = %id.session, uid = caller.uid, op = name, %error,
-            "mutation refused"
-        );
-    };
     let Checked { has_migrations, needs_count, target } =
-        namenode.read(|view| check_mutation(view, holder, id.session, &op, effects.unlinks))?.inspect_err(refused)?;
-    super::safe_mode::check(namenode, &op).inspect_err(refused)?;
-    pause::admit_change(namenode, id, &op, has_migrations).await?;
-    let accesses = Arc::new(Box::pin(accesses::admit_change(namenode, id.session, &op, &effects)).await?);
+        namenode.read(|view| check_mutation(view, holder, id.session, op, effects.unlinks))?.inspect_err(refused)?;
+    super::safe_mode::check(namenode, effects).inspect_err(refused)?;
+    pause::admit_change(namenode, id, op, effects, has_migrations).await?;
+    let accesses = Arc::new(Box::pin(accesses::admit_change(namenode, id.session, op, effects)).await?);
     let large_move = match op {
         // A rename that has waited for a migration may need a count by now.
         Op::Rename { .. } if needs_count || has_migrations => {
-            Box::pin(moves::admit(namenode, id, &caller, &op)).await.inspect_err(refused)?
+            Box::pin(moves::admit(namenode, id, caller, op)).await.inspect_err(refused)?
         }
         _ => None,
     };
-    if closes_session && id.abandons_session() {
+    if effects.closes_session && id.abandons_session() {
         await_replay(namenode, id.session)?;
         Box::pin(super::losses::record_ends(namenode, &[id.session])).await?;
     }
-    if closes_session {
+    if effects.closes_session {
         Box::pin(opens::release_before_end(namenode, id.session, &Default::default())).await?;
     }
-    let turn = allocation_turn(namenode, &op).await;
-    let placed = require_space(namenode, grows)
+    let turn = allocation_turn(namenode, op).await;
+    let placed = require_space(namenode, effects.grows)
         .and_then(|()| tokens::admit_commit(namenode, id.session, &committed))
-        .and_then(|()| place(namenode, &op, from));
-    let admitted = placed.and_then(|placement| Ok((placement, write_behind::admit(namenode, id.session, &op)?)));
+        .and_then(|()| place(namenode, op, from));
+    let admitted = placed.and_then(|placement| Ok((placement, write_behind::admit(namenode, id.session, op)?)));
     let (placement, allocating) = match admitted {
         Ok(admitted) => admitted,
         // An earlier leader applied the request but could not reply. It gets its stored reply, even if there is no
@@ -344,23 +366,35 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
         Err(_) if namenode.read(|view| rows::has_reply(view, id))? => (Vec::new(), None),
         Err(error) => return Err(error).inspect_err(refused),
     };
+    let making = effects.opens.map(|(parent, name)| Arc::new(namenode.opens.making((parent, name.clone()))));
+    Ok(Admitted { target, placement, committed, accesses, large_move, turn, allocating, making })
+}
+
+/// Builds the command, and waits until it is applied.
+async fn propose(
+    namenode: &Arc<Namenode>,
+    mutation: &Mutation,
+    effects: &Effects<'_>,
+    admitted: &mut Admitted<'_>,
+) -> Result<OpReply, WireError> {
+    let &Mutation { id, acked_below, ref caller, ref origin, .. } = mutation;
+    let mut op = mutation.op.clone();
     let delegating = match &mut op {
         Op::Delegate(request) => Some(Box::new(super::delegations::prepare(namenode, id, request).await?) as Kept),
         _ => None,
     };
-    // Both guards last until the command is decided, even if the caller stops waiting.
-    let making = opened.map(|name| Arc::new(namenode.opens.making(name)));
-    let (kept, command): (Option<Kept>, _) = match unlinked {
-        Some(name) => {
-            let expected = match target {
+    // The guards last until the command is decided, even if the caller stops waiting.
+    let (kept, command): (Option<Kept>, _) = match effects.unlinks {
+        Some((parent, name)) => {
+            let expected = match admitted.target {
                 Target::Known(inode) => inode,
-                Target::Unread => namenode.read(|view| rows::dentry(view, name.0, &name.1))?.map(|entry| entry.inode),
+                Target::Unread => namenode.read(|view| rows::dentry(view, parent, name))?.map(|entry| entry.inode),
             };
             let has_grace = opens::grant_grace(namenode, &op, expected)?;
             if !has_grace {
                 namenode.cache_registry.ask_to_close(&namenode.opens.of_others(id.session, expected)).await;
             }
-            let (guard, Knowledge { mut holders, undecided }) = namenode.opens.remove(name, expected);
+            let (guard, Knowledge { mut holders, undecided }) = namenode.opens.remove((parent, name.clone()), expected);
             // Most other sessions close the file within its grace period. The leader records the rest afterwards.
             holders.retain(|holder| !has_grace || *holder == id.session);
             let removal = opens::Removal::new(namenode, guard, expected, holders.clone());
@@ -368,27 +402,42 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
             (Some(Box::new(removal)), Command::Removal { id, acked_below, caller: caller.clone(), op, openers })
         }
         None => {
-            let kept = making.clone().map(|making| Box::new(making) as Kept).or(delegating);
-            (kept, Command::Client { id, acked_below, caller: caller.clone(), op, placement })
+            let kept = admitted.making.clone().map(|making| Box::new(making) as Kept).or(delegating);
+            (
+                kept,
+                Command::Client { id, acked_below, caller: caller.clone(), op, placement: admitted.placement.clone() },
+            )
         }
     };
     let command = match origin {
         Origin::Session(None) => command,
-        Origin::Session(Some(mut qualifier)) => {
+        Origin::Session(Some(qualifier)) => {
+            let mut qualifier = qualifier.clone();
             if let Qualifier::LockedCopy(copy) = &mut qualifier {
                 copy.agreed = namenode.consensus.clock().agreed();
             }
             Command::Qualified { qualifier, command: Box::new(command) }
         }
-        Origin::Hadoop(call) => for_hadoop(command, call),
+        Origin::Hadoop(call) => for_hadoop(command, *call),
     };
     let permit = queues::admit_change(namenode, (id.session, caller.uid)).await?;
-    let proposed = namenode.propose_keeping(command, Some(Box::new((kept, accesses.clone(), permit)))).await;
-    drop(turn);
-    let mut reply = match proposed.inspect_err(refused)? {
-        Reply::Op(reply) => reply,
-        _ => return Err(odd_reply()),
-    };
+    let proposed = namenode.propose_keeping(command, Some(Box::new((kept, admitted.accesses.clone(), permit)))).await;
+    admitted.turn = None;
+    let Reply::Op(reply) = proposed.inspect_err(refusal_logger(mutation, effects))? else { return Err(odd_reply()) };
+    Ok(reply)
+}
+
+/// Updates the leader's soft state, waits for the invalidations, and signs the capabilities in the reply.
+async fn complete(
+    namenode: &Arc<Namenode>,
+    holder: NodeId,
+    mutation: &Mutation,
+    effects: &Effects<'_>,
+    admitted: Admitted<'_>,
+    mut reply: OpReply,
+) -> Result<MetaReply, WireError> {
+    let &Mutation { id, ref caller, cache_stream, .. } = mutation;
+    let Admitted { committed, accesses, large_move, allocating, making, .. } = admitted;
     if let Some(admitted) = large_move {
         Box::pin(admitted.await_walk(namenode)).await;
     }
@@ -400,34 +449,36 @@ async fn mutate_once(namenode: &Arc<Namenode>, holder: NodeId, mutation: Mutatio
     }
     drop(allocating);
     if let OpReply::Made { attr, grant: Some(grant), .. } | OpReply::MadeDelegated { attr, grant, .. } = &reply {
-        opens::opened(namenode, id.session, attr.inode).await.inspect_err(refused)?;
+        opens::opened(namenode, id.session, attr.inode).await.inspect_err(refusal_logger(mutation, effects))?;
         tokens::admit(namenode, attr, grant).await?;
     }
     drop(making);
-    if detaches_tree {
+    if effects.detaches_tree {
         namenode.removal_wanted.notify_one();
     }
-    if returns_delegation {
+    if effects.returns_delegation {
         namenode.recalls.shared();
     }
-    if closes_session {
+    if effects.closes_session {
         namenode.session_ended(id.session);
     }
-    if let Some((inode, claim)) = locks {
+    if let Some((inode, claim)) = effects.locks {
         namenode.term.lock_waits.leave(inode, Holder { session: id.session, owner: claim.owner }, &claim);
     }
-    debug!(target: "audit", request = id.number, session = %id.session, uid = caller.uid, op = name, "mutation done");
+    let (uid, op) = (caller.uid, effects.name);
+    debug!(target: "audit", request = id.number, session = %id.session, uid, op, "mutation done");
     let changed = namenode.cache_registry.consequences(id).await;
     // Not earlier, or a mount could get its token back and still find the old version in its cache.
     drop(accesses);
     namenode.term.tokens.committed(id.session, &committed);
     if matches!(reply, OpReply::Chunks(_)) {
-        let asker = Asker { caller: &caller, session: id.session, holder, now: namenode.consensus.now() };
+        let asker = Asker { caller, session: id.session, holder, now: namenode.consensus.now() };
         namenode.read(|view| query::sign_reply(view, &asker, &mut reply, &|node| namenode.liveness(node)))?;
     }
-    if let Some((cache_stream, names)) = caching_names
+    if let Some(cache_stream) = cache_stream.filter(|_| effects.reports_entries)
         && let Some((post_op, valid_ms)) =
-            caching::post_op_entries(namenode, holder, id.session, &caller, cache_stream, &names).await?
+            caching::post_op_entries(namenode, holder, id.session, caller, cache_stream, &effects.owned_entries())
+                .await?
     {
         return Ok(MetaReply::MutatedWithEntries { reply, changed, post_op, valid_ms });
     }

@@ -9,7 +9,7 @@ use dfs_meta::state::rows::{self, ChunkRow};
 use dfs_planner::reconcile;
 use dfs_proto::msg::backup::{FULL_BACKUP_MARK, KnownBackup, SafeMode};
 use dfs_proto::msg::calls::ServiceReply;
-use dfs_proto::msg::meta::{Op, Query};
+use dfs_proto::msg::meta::Query;
 use dfs_proto::msg::node::ReplicaReport;
 use dfs_proto::{ChunkId, NodeId, WireError, refusals};
 use futures::{StreamExt, TryStreamExt};
@@ -109,8 +109,8 @@ pub fn require_off(namenode: &Namenode) -> Result<(), WireError> {
 }
 
 /// Refuses, in safe mode, every operation that a reader does not need.
-pub fn check(namenode: &Namenode, op: &Op) -> Result<(), WireError> {
-    if Effects::of(op).is_for_readers { Ok(()) } else { require_off(namenode) }
+pub fn check(namenode: &Namenode, effects: &Effects<'_>) -> Result<(), WireError> {
+    if effects.is_for_readers { Ok(()) } else { require_off(namenode) }
 }
 
 /// Refuses, in safe mode, to open a file for writing. Buffered writes would otherwise fail only at `close`.
@@ -200,6 +200,8 @@ async fn correct(
 
 #[cfg(test)]
 mod tests {
+    use dfs_proto::msg::meta::Op;
+
     use super::*;
 
     #[test]

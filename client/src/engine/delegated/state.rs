@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::time::Duration;
 
 use dfs_meta::machine::delegated::Touched;
+use dfs_meta::machine::effects::Effects;
 use dfs_meta::{Fault, LocalTree, Routed, TAKEN_APART_MAX};
 use dfs_proto::limits::{BATCH_STEPS_MAX, RESERVE_MAX};
 use dfs_proto::msg::meta::{Answer, DirEntry, Hold, NewNode, Op, OpReply, Query, RenameMode, SessionGrant, Step};
@@ -393,7 +394,7 @@ impl State {
             self.prove(*inode, opens);
         }
         let Some(tree) = &mut self.tree else { return Ok(Decided::ask(0)) };
-        let named = tree.named(&Touched::by_op(op))?;
+        let named = tree.named(&Effects::of(op).touched)?;
         match op {
             // A program that has opened the file in time keeps it until it closes the file.
             Op::Release { inodes } => inodes.retain(|inode| !opens.is_open(*inode)),
@@ -448,7 +449,7 @@ impl State {
     /// Routes a change that touches nothing in the copy. One of its names may still refer to a delegated directory, or
     /// it may touch something that has just left the copy.
     fn ask_there(&mut self, op: &Op, opens: &dyn Opens) -> Result<Decided, Fault> {
-        let touched = Touched::by_op(op);
+        let touched = Effects::of(op).touched;
         let after = self.last_of(&touched);
         let (unsettled, open) = self.unsettled(op);
         if let (Some(tree), Op::Rmdir { .. } | Op::Rename { .. }) = (&self.tree, op) {
@@ -468,7 +469,7 @@ impl State {
         if !matches!(op, Op::Link { .. } | Op::Rename { .. } | Op::Unlink { .. }) {
             return (Vec::new(), Vec::new());
         }
-        let touched = Touched::by_op(op);
+        let touched = Effects::of(op).touched;
         let mut concerned = Vec::new();
         for (given_up, files) in &self.settling {
             if touched.names.iter().any(|(parent, _)| parent == given_up)
@@ -491,7 +492,7 @@ impl State {
 
     fn ask_both(&mut self, op: &Op, opens: &dyn Opens) -> Result<Decided, Fault> {
         let Some(tree) = &self.tree else { return Ok(Decided::ask(0)) };
-        let touched = Touched::by_op(op);
+        let touched = Effects::of(op).touched;
         let after = self.last_of(&touched);
         let named = tree.named(&touched)?;
         // The namenode manages file content in any case, and its reply describes the new content.

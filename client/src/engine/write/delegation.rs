@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dfs_meta::machine::delegated::Touched;
+use dfs_meta::machine::effects::Effects;
 use dfs_proto::attr::mode_bits::SET_ID_BITS;
 use dfs_proto::msg::meta::{Op, OpReply};
 use dfs_proto::{Caller, InodeId, Timestamp, XattrKinds};
@@ -230,7 +230,7 @@ impl Client {
     /// If `op` changes a name, first commits the files that `close_delegated` has closed: a name must not survive a crash
     /// without them. Data that the datanodes do not take within the operation deadline delays only one operation.
     pub(crate) async fn commit_closed_before(self: &Arc<Self>, op: &Op) {
-        if self.writes.closed.0.lock().is_empty() || Touched::by_op(op).names.is_empty() {
+        if self.writes.closed.0.lock().is_empty() || Effects::of(op).touched.names.is_empty() {
             return;
         }
         let closed: Vec<_> = self.writes.closed.0.lock().values().cloned().collect();

@@ -10,7 +10,7 @@ use dfs_proto::msg::meta::{Op, RenameMode};
 use dfs_proto::{InodeId, Name};
 
 use super::LocalTree;
-use crate::machine::delegated::Touched;
+use crate::machine::effects::Effects;
 use crate::state::rows::{self, DentryRow, DirIndexRow, InodeRow};
 use crate::state::view::{Change, Fault, Table};
 
@@ -142,7 +142,11 @@ impl LocalTree {
         if self.partial.is_empty() {
             return Ok(());
         }
-        Touched::by_op(op).names.into_iter().try_for_each(|(parent, name)| self.record_absent(parent, name, position))
+        Effects::of(op)
+            .touched
+            .names
+            .into_iter()
+            .try_for_each(|(parent, name)| self.record_absent(parent, name, position))
     }
 
     /// Drops the absent names that the leader knows of. Not while a page is on its way, which may be older.

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use dfs_proto::msg::meta::{Op, Step};
 use dfs_proto::{Caller, InodeId, Name, Timestamp};
 
-use crate::machine::delegated::Touched;
+use crate::machine::effects::Effects;
 
 /// A step that is still to be sent.
 #[derive(Clone, PartialEq, Debug)]
@@ -102,7 +102,7 @@ impl Gone {
                 gone.steps.extend([making, index]);
                 continue;
             }
-            let touched = Touched::by_op(&step.op);
+            let touched = Effects::of(&step.op).touched;
             for inode in &touched.inodes {
                 made.remove(inode);
             }
@@ -147,7 +147,7 @@ impl Left {
         if matches!(op, Op::Rename { .. } | Op::Rmdir { .. }) {
             return self.report_all();
         }
-        let touched = Touched::by_op(op);
+        let touched = Effects::of(op).touched;
         for directory in touched.inodes.into_iter().chain(touched.names.into_iter().map(|(parent, _)| parent)) {
             self.report(directory);
         }

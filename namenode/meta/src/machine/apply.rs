@@ -9,6 +9,7 @@ use crate::machine::command::{Applied, Command, Openers, Outcome, Reply, Stamped
 use crate::machine::dedup::{self, Request};
 use crate::machine::delegated::{self, Touched};
 use crate::machine::domain::{self, Check};
+use crate::machine::effects::Effects;
 use crate::machine::groups::GroupsCommand;
 use crate::machine::ops::make::{Make, NewInode};
 use crate::machine::ops::rename::Rename;
@@ -129,13 +130,13 @@ pub(crate) fn operate(
     if let Some(Qualifier::Marked { below, name, value }) = client.qualifier {
         return marked::make(tx, client, op, below, (name, value));
     }
-    let touched = Touched::by_op(op);
+    let touched = Effects::of(op).touched;
     snapshot::require_present(tx, op, &touched)?;
     let parents = touched.names.iter().map(|(parent, _)| parent);
     removal::require_attached(tx.view(), touched.inodes.iter().chain(parents).copied())?;
     let guard = Guard::of_session(tx, client.session)?;
     if let Some(guard) = &guard {
-        guard.admit(tx, op)?;
+        guard.admit(tx, op, &touched)?;
     }
     let caller = Guard::caller(guard.as_ref(), client.caller);
     let client = &Client { caller: &caller, ..*client };
@@ -157,9 +158,11 @@ pub(crate) fn operate(
     let check = Check::of(op, false, client.session, guard.is_some()).with_tolerance(tx, op, client.session)?;
     let reply = match client.qualifier {
         Some(&Qualifier::DeleteVersion { file, bypass }) => {
-            history::protection::versions::delete(tx, client, (file, bypass), |tx| perform(tx, client, op, placement))?
+            history::protection::versions::delete(tx, client, (file, bypass), |tx| {
+                perform(tx, client, op, &touched, placement)
+            })?
         }
-        _ => perform(tx, client, op, placement)?,
+        _ => perform(tx, client, op, &touched, placement)?,
     };
     if let Some(Qualifier::LockedCopy(copy)) = client.qualifier {
         history::protection::files::publish_copy(tx, client, copy)?;
@@ -173,6 +176,7 @@ pub(crate) fn perform(
     tx: &mut Tx<'_>,
     client: &Client<'_>,
     op: &Op,
+    touched: &Touched<'_>,
     placement: &[Vec<NodeId>],
 ) -> Result<OpReply, Failure> {
     (tx.uid, tx.session) = (client.caller.uid, Some(client.session));
@@ -181,9 +185,9 @@ pub(crate) fn perform(
     }
     feed::record_writers(tx, client.caller, op);
     locked::admit(tx, client.session, op, client.qualifier)?;
-    super::migration::admission::admit(tx, op)?;
+    super::migration::admission::admit(tx, op, touched)?;
     mirror_conflicts::admit(tx, client.session, op)?;
-    junctions::admit(tx, op)?;
+    junctions::admit(tx, op, touched)?;
     junctions::gates::save_former(tx, op)?;
     version_times::before(tx, op, client.now)?;
     match op {

@@ -9,7 +9,7 @@
 //! `Op::Delegate` delegates an existing directory. Other sessions may know the numbers of its files, so each of them is
 //! delegated with a row of its own.
 
-use dfs_proto::msg::meta::{Answer, Op, Query};
+use dfs_proto::msg::meta::{Answer, Query};
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name, SessionId};
 
 use crate::machine::ops::journal::leased_journal;
@@ -17,7 +17,7 @@ use crate::machine::tx::{Failure, refuse};
 use crate::state::rows::{self, Content, InodeRow};
 use crate::state::view::{Fault, View};
 
-/// The inodes and names that a request uses.
+/// The inodes and names that a request uses. Those of an operation are part of its `Effects`.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Touched<'a> {
     pub inodes: Vec<InodeId>,
@@ -31,66 +31,16 @@ pub struct Touched<'a> {
 }
 
 impl<'a> Touched<'a> {
-    fn inode(inode: InodeId) -> Touched<'a> {
+    pub(super) fn inode(inode: InodeId) -> Touched<'a> {
         Touched { inodes: vec![inode], ..Touched::default() }
     }
 
-    fn name(parent: InodeId, name: &'a Name) -> Touched<'a> {
+    pub(super) fn name(parent: InodeId, name: &'a Name) -> Touched<'a> {
         Touched { names: vec![(parent, name)], ..Touched::default() }
     }
 
-    fn locks(inode: InodeId) -> Touched<'a> {
+    pub(super) fn locks(inode: InodeId) -> Touched<'a> {
         Touched { locks: vec![inode], ..Touched::inode(inode) }
-    }
-
-    pub fn by_op(op: &'a Op) -> Touched<'a> {
-        match op {
-            Op::Make { parent, name, .. }
-            | Op::MakeMasked { parent, name, .. }
-            | Op::Unlink { parent, name, .. }
-            | Op::Rmdir { parent, name } => Touched::name(*parent, name),
-            Op::Link { inode, parent, name } => Touched { inodes: vec![*inode], ..Touched::name(*parent, name) },
-            Op::Rename { from_parent, from_name, to_parent, to_name, .. } => {
-                Touched { names: vec![(*from_parent, from_name), (*to_parent, to_name)], ..Touched::default() }
-            }
-            Op::SetAttr { inode, .. }
-            | Op::SetXattr { inode, .. }
-            | Op::RemoveXattr { inode, .. }
-            | Op::Fallocate { inode, .. }
-            | Op::Open { inode, .. }
-            | Op::BeginJournal { inode, .. }
-            | Op::Unlock { inode, .. }
-            | Op::Elided { directory: inode, .. } => Touched::inode(*inode),
-            Op::MakeNameless { directory: inode, .. } | Op::Lease { inode, .. } => Touched::inode(*inode),
-            Op::UnlinkIf { parent, name, .. }
-            | Op::RemoveTree { parent, name, .. }
-            | Op::MakeLeased { parent, name, .. } => Touched::name(*parent, name),
-            Op::Publish { inode, parent, name, .. } => Touched { inodes: vec![*inode], ..Touched::name(*parent, name) },
-            Op::Concat { inode, sources } => Touched {
-                names: sources.iter().map(|(parent, name)| (*parent, name)).collect(),
-                ..Touched::inode(*inode)
-            },
-            Op::MakeDelegated { parent, name, earlier, .. } => {
-                Touched { bytes: earlier.files.iter().map(|file| file.inode).collect(), ..Touched::name(*parent, name) }
-            }
-            Op::RenewLeases { .. } => Touched::default(),
-            Op::Lock { inode, .. } => Touched::locks(*inode),
-            Op::CloneRange { source, inode, .. } => Touched { inodes: vec![*source, *inode], ..Touched::default() },
-            Op::Release { inodes } => Touched { inodes: inodes.clone(), ..Touched::default() },
-            Op::RecordReads { reads } => {
-                Touched { inodes: reads.iter().map(|read| read.inode).collect(), ..Touched::default() }
-            }
-            Op::Commit { files, .. } => {
-                Touched { bytes: files.iter().map(|file| file.inode).collect(), ..Touched::default() }
-            }
-            Op::AllocateChunks { .. }
-            | Op::CloseSession
-            | Op::Reserve { .. }
-            | Op::Batch { .. }
-            | Op::Delegate(_)
-            | Op::Return { .. }
-            | Op::Undelegate { .. } => Touched::default(),
-        }
     }
 
     pub fn by_query(query: &'a Query) -> Touched<'a> {

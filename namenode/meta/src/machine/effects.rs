@@ -1,4 +1,4 @@
-//! What each operation does, for the leader and the client's cache, which must know that without applying it.
+//! What each operation does, for the checks that precede it and for the client's cache.
 //!
 //! `Effects::of` has no wildcard arm, so a new operation does not compile until it is described here.
 
@@ -6,6 +6,7 @@ use dfs_proto::msg::meta::{FileCommit, LockClaim, LockOwner, Op, RenameMode};
 use dfs_proto::{InodeId, Name};
 
 use crate::machine::command::Command;
+use crate::machine::delegated::Touched;
 
 /// A name in a directory.
 pub type Entry<'a> = (InodeId, &'a Name);
@@ -16,14 +17,14 @@ pub struct Effects<'a> {
     pub name: &'static str,
     /// The inode to which logs and `dfs top` attribute the operation.
     pub subject: Option<InodeId>,
-    /// An inode whose cached attributes the operation outdates, apart from those that `entries` lead to.
+    /// An inode whose cached attributes the operation outdates, apart from those that its names lead to.
     pub inode: Option<InodeId>,
-    /// The entries whose cached targets the operation outdates. Changes in delegated directories have none, because
-    /// only the session knew them, and not from the leader's answers.
-    pub entries: Vec<Entry<'a>>,
-    /// The leader's reply includes the new targets of `entries`.
+    /// What the operation reads or changes. It outdates the cached targets of these names. A batch touches nothing: the
+    /// state machine checks each of its steps, and only the session has cached their names.
+    pub touched: Touched<'a>,
+    /// The leader's reply includes the new targets of the touched names.
     pub reports_entries: bool,
-    /// The operation may remove the target of one of `entries`.
+    /// The operation may remove the target of a touched name.
     pub may_remove: bool,
     /// The entry under which the operation opens the file that it finds or creates.
     pub opens: Option<Entry<'a>>,
@@ -48,17 +49,32 @@ pub struct Effects<'a> {
 impl<'a> Effects<'a> {
     pub fn of(op: &'a Op) -> Effects<'a> {
         let named = |name| Effects { name, ..Effects::default() };
-        let about = |name, inode: &InodeId| Effects { subject: Some(*inode), ..named(name) };
+        let about =
+            |name, inode: &InodeId| Effects { subject: Some(*inode), touched: Touched::inode(*inode), ..named(name) };
         let changing = |name, inode: &InodeId| Effects { inode: Some(*inode), ..about(name, inode) };
         let at = |name, parent: &InodeId, entry: &'a Name| Effects {
-            entries: vec![(*parent, entry)],
-            ..about(name, parent)
+            subject: Some(*parent),
+            touched: Touched::name(*parent, entry),
+            ..named(name)
         };
         let making = |name, parent, entry| Effects { reports_entries: true, grows: true, ..at(name, parent, entry) };
         let unlinking = |name, parent: &InodeId, entry: &'a Name| Effects {
             may_remove: true,
             unlinks: Some((*parent, entry)),
             ..at(name, parent, entry)
+        };
+        let with_inode = |inode: &InodeId, mut effects: Effects<'a>| {
+            effects.touched.inodes.push(*inode);
+            Effects { inode: Some(*inode), ..effects }
+        };
+        let committing = |files: &[FileCommit], mut effects: Effects<'a>| {
+            effects.touched.bytes.extend(files.iter().map(|file| file.inode));
+            effects
+        };
+        let reading = |name, inodes| Effects {
+            touched: Touched { inodes, ..Touched::default() },
+            is_for_readers: true,
+            ..named(name)
         };
         let returning = |name, inodes: &[InodeId]| Effects {
             subject: inodes.first().copied(),
@@ -70,9 +86,11 @@ impl<'a> Effects<'a> {
             Op::Make { parent, name, open, .. } | Op::MakeMasked { parent, name, open, .. } => {
                 Effects { opens: open.map(|_| (*parent, name)), ..making("make", parent, name) }
             }
-            Op::MakeDelegated { parent, name, .. } => {
-                Effects { opens: Some((*parent, name)), returns_delegation: true, ..making("make", parent, name) }
-            }
+            Op::MakeDelegated { parent, name, earlier, .. } => Effects {
+                opens: Some((*parent, name)),
+                returns_delegation: true,
+                ..committing(&earlier.files, making("make", parent, name))
+            },
             Op::MakeLeased { parent, name, replace, .. } => Effects {
                 may_remove: *replace,
                 unlinks: replace.then_some((*parent, name)),
@@ -80,11 +98,9 @@ impl<'a> Effects<'a> {
             },
             Op::MakeNameless { directory, .. } => Effects { grows: true, ..about("make nameless", directory) },
             Op::Link { inode, parent, name } => {
-                Effects { subject: Some(*inode), inode: Some(*inode), ..making("link", parent, name) }
+                Effects { subject: Some(*inode), ..with_inode(inode, making("link", parent, name)) }
             }
-            Op::Publish { inode, parent, name, .. } => {
-                Effects { inode: Some(*inode), ..unlinking("publish", parent, name) }
-            }
+            Op::Publish { inode, parent, name, .. } => with_inode(inode, unlinking("publish", parent, name)),
             Op::Unlink { parent, name, .. } => Effects { reports_entries: true, ..unlinking("unlink", parent, name) },
             Op::UnlinkIf { parent, name, .. } => unlinking("unlink", parent, name),
             Op::Rmdir { parent, name } => {
@@ -94,34 +110,49 @@ impl<'a> Effects<'a> {
                 Effects { may_remove: true, detaches_tree: true, ..at("remove tree", parent, name) }
             }
             Op::Rename { from_parent, from_name, to_parent, to_name, mode, .. } => Effects {
-                entries: vec![(*from_parent, from_name), (*to_parent, to_name)],
+                subject: Some(*from_parent),
+                touched: Touched {
+                    names: vec![(*from_parent, from_name), (*to_parent, to_name)],
+                    ..Touched::default()
+                },
                 reports_entries: true,
                 may_remove: true,
                 unlinks: (*mode == RenameMode::Replace).then_some((*to_parent, to_name)),
-                ..about("rename", from_parent)
+                ..named("rename")
             },
             Op::Concat { inode, sources } => Effects {
-                entries: sources.iter().map(|(parent, name)| (*parent, name)).collect(),
+                touched: Touched {
+                    names: sources.iter().map(|(parent, name)| (*parent, name)).collect(),
+                    ..Touched::inode(*inode)
+                },
                 may_remove: true,
                 ..changing("concat", inode)
             },
             Op::SetAttr { inode, .. } => changing("set attributes", inode),
             Op::Fallocate { inode, .. } => changing("fallocate", inode),
-            Op::CloneRange { inode, .. } => changing("clone range", inode),
+            Op::CloneRange { source, inode, .. } => Effects {
+                touched: Touched { inodes: vec![*source, *inode], ..Touched::default() },
+                ..changing("clone range", inode)
+            },
             Op::SetXattr { inode, .. } => Effects { grows: true, ..changing("set extended attribute", inode) },
             Op::RemoveXattr { inode, .. } => changing("remove extended attribute", inode),
             // No `inode`: the client knows more about its own writes than the leader, and shows that in attributes.
-            Op::Commit { files, .. } => {
-                Effects { subject: files.first().map(|file| file.inode), commits: files, ..named("commit") }
-            }
+            Op::Commit { files, .. } => Effects {
+                subject: files.first().map(|file| file.inode),
+                commits: files,
+                ..committing(files, named("commit"))
+            },
             Op::AllocateChunks { .. } => Effects { grows: true, ..named("allocate chunks") },
             Op::BeginJournal { inode, .. } => about("begin journal", inode),
             Op::Open { inode, write, .. } => Effects { is_for_readers: !write, ..about("open", inode) },
-            Op::Release { .. } => Effects { is_for_readers: true, ..named("release") },
-            Op::RecordReads { .. } => Effects { is_for_readers: true, ..named("update access times") },
-            Op::Lock { inode, claim, .. } => {
-                Effects { locks: Some((*inode, *claim)), is_for_readers: true, ..about("lock", inode) }
-            }
+            Op::Release { inodes } => reading("release", inodes.clone()),
+            Op::RecordReads { reads } => reading("update access times", reads.iter().map(|read| read.inode).collect()),
+            Op::Lock { inode, claim, .. } => Effects {
+                touched: Touched::locks(*inode),
+                locks: Some((*inode, *claim)),
+                is_for_readers: true,
+                ..about("lock", inode)
+            },
             Op::Unlock { inode, owner, .. } => Effects {
                 is_for_readers: true,
                 returns_delegation: *owner == LockOwner::DELEGATION,
@@ -132,16 +163,16 @@ impl<'a> Effects<'a> {
             Op::Reserve { .. } => Effects { grows: true, ..named("reserve inodes") },
             Op::Batch { .. } => named("sequence"),
             Op::Elided { directory, .. } => about("passed", directory),
-            Op::Delegate(request) => Effects { grows: true, ..about("delegate", &request.directory) },
+            Op::Delegate(request) => Effects { subject: Some(request.directory), grows: true, ..named("delegate") },
             Op::Undelegate { inodes } => returning("share", inodes),
             Op::Return { inodes } => returning("return delegations", inodes),
             Op::CloseSession => Effects { is_for_readers: true, closes_session: true, ..named("close session") },
         }
     }
 
-    /// `entries`, for a caller that keeps them longer than the operation.
+    /// The touched names, for a caller that keeps them longer than the operation.
     pub fn owned_entries(&self) -> Vec<(InodeId, Name)> {
-        self.entries.iter().map(|(parent, name)| (*parent, Name::clone(name))).collect()
+        self.touched.names.iter().map(|(parent, name)| (*parent, Name::clone(name))).collect()
     }
 }
 
@@ -154,7 +185,7 @@ pub fn changed_parents(command: &Command) -> Vec<InodeId> {
         return Vec::new();
     };
     let effects = Effects::of(op);
-    effects.entries.iter().map(|(parent, _)| *parent).filter(|_| !effects.detaches_tree).collect()
+    effects.touched.names.iter().map(|(parent, _)| *parent).filter(|_| !effects.detaches_tree).collect()
 }
 
 /// The file on which a command asks for a lock or for the lock delegation.
@@ -187,7 +218,7 @@ mod tests {
             let op =
                 Op::Rename { from_parent: InodeId(2), from_name, to_parent: InodeId(3), to_name, mode, hold: None };
             assert_eq!(Effects::of(&op).unlinks, unlinks);
-            assert_eq!(Effects::of(&op).entries.len(), 2);
+            assert_eq!(Effects::of(&op).touched.names.len(), 2);
         }
     }
 }

@@ -66,11 +66,11 @@ pub(crate) fn require_open(view: &dyn View, directory: InodeId) -> Result<(), Fa
 }
 
 /// Precedes every operation, including each step of a batch.
-pub(crate) fn admit(tx: &Tx<'_>, op: &Op) -> Result<(), Failure> {
+pub(crate) fn admit(tx: &Tx<'_>, op: &Op, touched: &Touched<'_>) -> Result<(), Failure> {
     if !tx.has_transactions {
         return Ok(());
     }
-    let (view, touched) = (tx.view(), Touched::by_op(op));
+    let view = tx.view();
     for inode in touched.inodes.iter().chain(touched.names.iter().map(|(parent, _)| parent)) {
         require_no_stub(view, *inode)?;
     }

@@ -170,7 +170,7 @@ impl Guard {
 
     /// Refuses an operation that the key does not allow, and otherwise indexes the names that it touches. The leader
     /// has verified the operation's grants.
-    pub fn admit(&self, tx: &mut Tx<'_>, op: &Op) -> Result<(), Failure> {
+    pub fn admit(&self, tx: &mut Tx<'_>, op: &Op, touched: &Touched<'_>) -> Result<(), Failure> {
         if !rules::hold(tx.view(), 6)? {
             require_supported(op)?;
         }
@@ -182,7 +182,7 @@ impl Guard {
         self.require(tx.view(), &needs)?;
         self.require_checkable(tx.view(), op)?;
         if self.scope.is_confined() {
-            for (directory, name) in Touched::by_op(op).names.into_iter().filter(|(parent, _)| Some(*parent) != bin) {
+            for &(directory, name) in touched.names.iter().filter(|(parent, _)| Some(*parent) != bin) {
                 parents::index_name(tx, directory, name)?;
             }
             if let Op::MakeNameless { directory, .. } = op {
@@ -194,12 +194,12 @@ impl Guard {
 
     /// As `admit`, for a step of a batch, whose grants the leader has not verified. `issued` are the grants of the
     /// earlier steps.
-    pub fn admit_step(&self, tx: &mut Tx<'_>, op: &Op, issued: &[Grant]) -> Result<(), Failure> {
+    pub fn admit_step(&self, tx: &mut Tx<'_>, op: &Op, touched: &Touched<'_>, issued: &[Grant]) -> Result<(), Failure> {
         match needs::granted_files(op) {
             Some(files) => files.iter().try_for_each(|file| self.require_writable(tx.view(), file, issued))?,
             None => return Err(refuse(ErrorKind::AccessDenied, "this key cannot use this operation in a batch")),
         }
-        self.admit(tx, op)
+        self.admit(tx, op, touched)
     }
 
     /// A batch may commit data of a file that it creates, so the client cannot always have a grant. The file's owner

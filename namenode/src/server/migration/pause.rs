@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use dfs_meta::machine::effects::Effects;
 use dfs_meta::machine::migration::MigrationCommand;
 use dfs_meta::machine::migration::admission::{Intent, affected, is_delegated_to, subjects};
 use dfs_meta::state::rows;
@@ -35,7 +36,13 @@ async fn moved(namenode: &Namenode) -> WireError {
     refusals::moved()
 }
 
-pub async fn admit_change(namenode: &Namenode, id: RequestId, op: &Op, has_migrations: bool) -> Result<(), WireError> {
+pub async fn admit_change(
+    namenode: &Namenode,
+    id: RequestId,
+    op: &Op,
+    effects: &Effects<'_>,
+    has_migrations: bool,
+) -> Result<(), WireError> {
     if let Op::Lock { inode, .. } | Op::SetAttr { inode, .. } = op
         && namenode.read(|view| Ok(copy_of(view, *inode)?.is_some() && !rows::has_reply(view, id)?))?
     {
@@ -52,7 +59,7 @@ pub async fn admit_change(namenode: &Namenode, id: RequestId, op: &Op, has_migra
     {
         return Ok(());
     }
-    let (inodes, end) = (subjects(op), Instant::now() + WAIT);
+    let (inodes, end) = (subjects(op, &effects.touched), Instant::now() + WAIT);
     loop {
         match (phase(namenode, &inodes)?, intent) {
             (None, _) | (Some(Phase::Draining), Intent::Changes) => return Ok(()),

@@ -56,9 +56,9 @@ pub(super) async fn advance(namenode: &Namenode, session: SessionId) -> Result<P
 fn named_inodes(records: &[Record]) -> BTreeSet<InodeId> {
     let mut inodes = BTreeSet::new();
     for step in records.iter().flat_map(|record| &record.steps) {
-        let Effects { subject, inode, entries, commits, .. } = Effects::of(&step.op);
+        let Effects { subject, inode, touched, commits, .. } = Effects::of(&step.op);
         inodes.extend(subject.into_iter().chain(inode));
-        inodes.extend(entries.iter().map(|(parent, _)| *parent).chain(commits.iter().map(|file| file.inode)));
+        inodes.extend(touched.names.iter().map(|(parent, _)| *parent).chain(commits.iter().map(|file| file.inode)));
     }
     inodes
 }

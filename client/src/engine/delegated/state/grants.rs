@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::time::Duration;
 
 use dfs_meta::machine::delegated::Touched;
+use dfs_meta::machine::effects::Effects;
 use dfs_meta::{Fault, Missing};
 use dfs_proto::limits::DELEGATED_MAX;
 use dfs_proto::msg::delegation::{DelegatedXattrs, Delegation, DelegationRequest};
@@ -51,7 +52,7 @@ impl State {
             }
             Op::Link { inode, .. } if !self.holds(*inode) => return Ok(self.need_file(op, *inode, place, now)),
             Op::MakeMasked { .. } | Op::Link { .. } | Op::Unlink { .. } | Op::Rmdir { .. } | Op::Rename { .. } => {
-                Touched::by_op(op).names
+                Effects::of(op).touched.names
             }
             _ => return Ok(None),
         };
@@ -101,7 +102,7 @@ impl State {
         let may_hold = |(parent, _): &(InodeId, &Name)| {
             self.holds_directory(*parent) || self.request(*parent, None, false, now).is_some()
         };
-        let is_useful = is_wanted && Touched::by_op(op).names.iter().all(may_hold);
+        let is_useful = is_wanted && Effects::of(op).touched.names.iter().all(may_hold);
         self.needing(self.request(directory, Some(&name), false, now).filter(|_| is_useful))
     }
 
@@ -182,7 +183,7 @@ impl State {
         if matches!(op, Op::RecordReads { .. }) {
             return Vec::new();
         }
-        let Touched { mut inodes, names, .. } = Touched::by_op(op);
+        let Touched { mut inodes, names, .. } = Effects::of(op).touched;
         let mut directories: Vec<_> = names.iter().map(|(parent, _)| *parent).collect();
         directories.dedup();
         inodes.extend(&directories);
@@ -196,7 +197,7 @@ impl State {
     /// change that are in demand, and returns whether there were any.
     pub fn hasten_return(&mut self, op: &Op, now: Moment) -> bool {
         let mut is_due = false;
-        for (directory, _) in Touched::by_op(op).names {
+        for (directory, _) in Effects::of(op).touched.names {
             if let Some(left) = self.unshared.get_mut(&directory).filter(|left| left.may_hasten)
                 && self.demand.has_streak(directory, now)
             {

@@ -9,6 +9,7 @@ use super::*;
 use crate::Missing;
 use crate::machine::delegation;
 use crate::machine::domain::DomainCommand;
+use crate::machine::effects::Effects;
 use crate::testing::acl;
 
 const ACCESS: &str = "system.posix_acl_access";
@@ -117,7 +118,7 @@ fn a_partial_copy_that_loads_and_evicts_entries_decides_as_the_cluster_does() {
                 4 => make_delegated_directory(parent, text),
                 _ => rename(parent, text, other, to),
             };
-            for (directory, name) in Touched::by_op(&op).names {
+            for (directory, name) in Effects::of(&op).touched.names {
                 let missing = pair.tree.missing(directory, name).unwrap();
                 let is_there = rows::dentry(&pair.rig.state, directory, name).unwrap().is_some();
                 if missing == Some(Missing::Name) && !is_there && pair.tree.is_directory(directory) {

@@ -70,14 +70,11 @@ impl Intent {
 }
 
 /// The inodes that an operation changes, or whose entries it changes.
-pub fn subjects(op: &Op) -> Vec<InodeId> {
+pub fn subjects(op: &Op, Touched { inodes, names, bytes, .. }: &Touched<'_>) -> Vec<InodeId> {
     match op {
         Op::Delegate(request) => vec![request.directory],
         Op::CloneRange { inode, .. } => vec![*inode],
-        _ => {
-            let Touched { inodes, names, bytes, .. } = Touched::by_op(op);
-            inodes.into_iter().chain(bytes).chain(names.into_iter().map(|(parent, _)| parent)).collect()
-        }
+        _ => inodes.iter().chain(bytes).chain(names.iter().map(|(parent, _)| parent)).copied().collect(),
     }
 }
 
@@ -106,12 +103,12 @@ pub fn is_delegated_to(view: &dyn View, session: SessionId, file: InodeId) -> Re
 }
 
 /// Precedes every operation, including each step of a batch. A change in a sealed tree succeeds, and ends the pause.
-pub(crate) fn admit(tx: &mut Tx<'_>, op: &Op) -> Result<(), Failure> {
+pub(crate) fn admit(tx: &mut Tx<'_>, op: &Op, touched: &Touched<'_>) -> Result<(), Failure> {
     let mut all = if tx.has_transactions { migrations(tx.view())? } else { Vec::new() };
     if all.is_empty() || Intent::of(op) == Intent::Harmless {
         return Ok(());
     }
-    for migration in affected(tx.view(), &subjects(op))? {
+    for migration in affected(tx.view(), &subjects(op, touched))? {
         match migration.phase {
             Phase::Draining => {}
             Phase::Sealed(_) => all.retain(|other| *other != migration),

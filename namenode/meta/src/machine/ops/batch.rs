@@ -12,6 +12,7 @@ use dfs_proto::{ErrorKind, InodeId, SetAttr};
 use crate::machine::apply::{Client, perform};
 use crate::machine::delegated::{self, Touched};
 use crate::machine::domain::{self, Check};
+use crate::machine::effects::Effects;
 use crate::machine::ops::commit;
 use crate::machine::scope::Guard;
 use crate::machine::tx::{Failure, Tx, refuse};
@@ -44,7 +45,7 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, steps: &[Step]) -> Res
         if index < changes && !may_be_step(&step.op) && !is_added || step.caller.encoded_groups().len() > GROUPS_MAX {
             return Err(refuse(ErrorKind::Malformed, "this operation is not allowed in a sequence"));
         }
-        let touched = Touched::by_op(&step.op);
+        let touched = Effects::of(&step.op).touched;
         if let Some((inode, other)) = delegated::in_the_way(tx.view(), client.session, &touched)?.first() {
             return Err(refuse(ErrorKind::Forbidden, format!("directory {inode} is private to session {other}")));
         }
@@ -63,15 +64,15 @@ pub(crate) fn apply(tx: &mut Tx<'_>, client: &Client<'_>, steps: &[Step]) -> Res
             chosen: step.inode,
             qualifier: None,
         };
-        let admitted = guard.as_ref().map_or(Ok(()), |guard| guard.admit_step(tx, &step.op, &grants));
+        let admitted = guard.as_ref().map_or(Ok(()), |guard| guard.admit_step(tx, &step.op, &touched, &grants));
         let check = match guard.is_some() && admitted.is_ok() && domain::admit_move(tx, &step.op)? {
             true => Check::Overdraft(client.session),
             false => Check::of(&step.op, true, client.session, guard.is_some()),
         };
         let check = if is_journaled { check } else { check.with_tolerance(tx, &step.op, client.session)? };
         let performed = admitted.and_then(|()| match truncated {
-            Some(file) => truncate(tx, &by, file, &step.op),
-            None => perform(tx, &by, &step.op, &[]),
+            Some(file) => truncate(tx, &by, file, &step.op, &touched),
+            None => perform(tx, &by, &step.op, &touched, &[]),
         });
         if performed.is_ok() {
             feed::settle(tx)?;
@@ -96,12 +97,18 @@ fn truncated_by(op: &Op) -> Option<InodeId> {
 }
 
 /// Raises the version by at most one however many extents the file has, as the session has done in its copy.
-fn truncate(tx: &mut Tx<'_>, client: &Client<'_>, file: InodeId, op: &Op) -> Result<OpReply, Failure> {
+fn truncate(
+    tx: &mut Tx<'_>,
+    client: &Client<'_>,
+    file: InodeId,
+    op: &Op,
+    touched: &Touched<'_>,
+) -> Result<OpReply, Failure> {
     let before = tree::live_inode(tx.view(), file)?.attr(file);
     if before.size_bytes > TRUNCATED_BYTES_MAX {
         return Err(refuse(ErrorKind::Malformed, format!("inode {file} is too large to be truncated in a sequence")));
     }
-    while matches!(perform(tx, client, op, &[])?, OpReply::Attr(attr) if attr.size_bytes > 0) {}
+    while matches!(perform(tx, client, op, touched, &[])?, OpReply::Attr(attr) if attr.size_bytes > 0) {}
     let row = tree::live_inode(tx.view(), file)?;
     if row.version > before.version + 1 {
         hashes::forget(tx, file)?;
