@@ -99,9 +99,8 @@ pub use dfs_proto as proto;
 pub use dfs_proto::msg::gateway::{
     Condition, Lease, NamePage, NamedEntry, NewFile, RangeLocation, ReplicaLocation, Resolved, Summary,
 };
-pub use dfs_proto::msg::meta::{
-    DirEntry, DirPage, LockClaim, LockMode, LockOwner, LockRange, LockSpace, NewNode, RenameMode, StatFs,
-};
+pub use dfs_proto::msg::locks::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
+pub use dfs_proto::msg::meta::{DirEntry, DirPage, NewNode, RenameMode, StatFs};
 pub use dfs_proto::name::BadName;
 pub use dfs_proto::xattr::BadXattr;
 pub use dfs_proto::{

@@ -4,7 +4,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use dfs_proto::msg::meta::LockClaim;
+use dfs_proto::msg::locks::LockClaim;
 use dfs_proto::{InodeId, SessionId};
 
 /// What the next process must know after a crash.

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use dfs_proto::limits::NODE_NAME_MAX;
 use dfs_proto::msg::activity::{DatanodeReport, Load};
-use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::msg::node::NodeRequest;
+use dfs_proto::msg::requests::MetaRequest;
 use dfs_proto::version;
 use dfs_rpc::Connection;
 use parking_lot::Mutex;

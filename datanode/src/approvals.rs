@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use dfs_proto::msg::groups::{GROUPS_MAX, GroupId};
-use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::msg::requests::MetaRequest;
 use dfs_proto::{ChunkId, ErrorKind, PeerIdentity, Role, WireError, codec, refusals};
 use dfs_rpc::{Pool, RpcError, Target, call_namenode};
 use parking_lot::Mutex;

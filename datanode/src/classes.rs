@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use dfs_proto::ChunkId;
 use dfs_proto::class::Class;
-use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::msg::node::{NodeRequest, Outcome};
 use dfs_proto::msg::placement::VolumeLabel;
+use dfs_proto::msg::requests::{MetaReply, MetaRequest};
 use dfs_rpc::{Connection, call};
 use parking_lot::Mutex;
 use tokio::time::Instant;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use dfs_proto::msg::calls;
 use dfs_proto::msg::confirmation::ConfirmedKeys;
 use dfs_proto::msg::groups::GroupId;
-use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::msg::requests::MetaRequest;
 use dfs_proto::{NodeId, WireError, codec};
 use dfs_rpc::{Connection, RpcError, Tls, call_namenode};
 use parking_lot::RwLock;

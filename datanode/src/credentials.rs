@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use dfs_proto::msg::groups::GroupId;
-use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::msg::requests::MetaRequest;
 use dfs_proto::{NodeId, Role, WireError, refusals};
 use dfs_rpc::{Connection, Pool, RpcError, call_namenode, small_file};
 use parking_lot::RwLock;

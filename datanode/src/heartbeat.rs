@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use dfs_proto::limits::SHARD_PAGE_MAX;
 use dfs_proto::msg::groups::GroupId;
-use dfs_proto::msg::meta::{MetaReply, MetaRequest};
 use dfs_proto::msg::node::{Heartbeat, HeartbeatReply, NodeReply, NodeRequest, Skew};
+use dfs_proto::msg::requests::{MetaReply, MetaRequest};
 use dfs_proto::{ErrorKind, Plane, Role};
 use dfs_rpc::memory::DeletionGuard;
 use dfs_rpc::{Connection, Outage, OutageReport, RpcError, Target, call, node_keys};

@@ -28,7 +28,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dfs_proto::SetAttr;
-use dfs_proto::msg::meta::{LockSpace, NewNode};
+use dfs_proto::msg::locks::LockSpace;
+use dfs_proto::msg::meta::NewNode;
 use fuser::{
     AccessFlags, CopyFileRangeFlags, FallocateFlags, FileHandle, FileType, Filesystem, INodeNo, IoctlFlags,
     KernelConfig, LockOwner, LockType, Mode, OpenFlags, Owner, PollEvents, PollNotifier, RenameFlags, ReplyAttr,

@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 use dfs_client::OpenMode;
 use dfs_client::api::restart::Fact;
 use dfs_proto::msg::groups::GroupId;
-use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
+use dfs_proto::msg::locks::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
 use dfs_proto::{InodeId, SessionId};
 use memmap2::MmapRaw;
 use parking_lot::Mutex;

@@ -63,7 +63,7 @@ use std::time::Duration;
 
 use dfs_meta::state::rows;
 use dfs_proto::msg::keys::is_restricted;
-use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::msg::requests::MetaRequest;
 use dfs_proto::{ErrorKind, PeerIdentity, Role, SessionId, WireError, refusals};
 use dfs_rpc::trace::{self, TraceId};
 use dfs_rpc::{Connection, Handler, RecvStream, SendStream};

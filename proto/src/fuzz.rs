@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::journal_record::RecordReader;
-use crate::msg::{admin, calls, data, group, meta, node, tokens};
+use crate::msg::{admin, caching, calls, data, group, meta, node, requests, tokens};
 use crate::{ChunkId, FoundRecord, WireError, codec};
 
 /// Decodes the input as every top-level message. A message that decodes must survive a round trip.
@@ -14,10 +14,10 @@ pub fn wire(input: &[u8]) {
     macro_rules! check {
         ($($type:ty),*) => { $(round_trip::<$type>(input);)* };
     }
-    check!(meta::MetaRequest, meta::MetaReply, Result<meta::MetaReply, WireError>, meta::Op, meta::Query);
+    check!(requests::MetaRequest, requests::MetaReply, Result<requests::MetaReply, WireError>, meta::Op, meta::Query);
     check!(calls::ServiceReply, tokens::FromMount, tokens::ToMount);
-    check!(crate::msg::caching::Invalidation, crate::msg::caching::PartialReply);
-    check!(meta::OpReply, meta::Answer, meta::InvalidateInodes, node::NodeRequest, node::NodeReply);
+    check!(caching::Invalidation, caching::PartialReply);
+    check!(meta::OpReply, meta::Answer, caching::InvalidateInodes, node::NodeRequest, node::NodeReply);
     check!(admin::AdminRequest, admin::AdminReply, group::GroupRequest, group::GroupReply);
     check!(data::DataRequest, data::AppendEvent, data::ReadReply, data::ManageReply, data::LocalOpen);
 }

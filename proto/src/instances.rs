@@ -7,7 +7,7 @@ use crate::WireError;
 use crate::codec::{CodecError, decode, encode};
 use crate::msg::calls::ServiceReply;
 use crate::msg::data::DataRequest;
-use crate::msg::meta::{MetaReply, MetaRequest};
+use crate::msg::requests::{MetaReply, MetaRequest};
 use crate::release::{NewVariant, new_variant};
 
 type Sender<T> = (fn(&T) -> Result<Vec<u8>, CodecError>, fn(&T) -> Option<NewVariant>);

@@ -9,7 +9,7 @@ use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::msg::quotas::{QuotaReply, QuotaRequest};
 use dfs_proto::msg::{
     admin, backup, caching, clients, compression, console, data, diagnose, gateway, group, groups, history, junctions,
-    keys, meta, migration, node, owners, protection, rates, tokens, upgrade,
+    keys, locks, meta, migration, node, owners, protection, rates, requests, tokens, upgrade,
 };
 use dfs_proto::{
     Access, Attr, ErrorKind, FileKind, InodeId, SetTime, Timestamp, WireError, XattrKinds, XattrMode, release,
@@ -21,8 +21,8 @@ fn messages_keep_their_bytes() {
     macro_rules! add {
         ($($type:ty),*) => { $(golden.gated::<$type>();)* };
     }
-    add!(meta::MetaRequest, meta::MetaReply, meta::Op, meta::OpReply, meta::Query, meta::Answer);
-    add!(meta::NewNode, meta::RenameMode, meta::LockSpace, meta::LockMode);
+    add!(requests::MetaRequest, requests::MetaReply, meta::Op, meta::OpReply, meta::Query, meta::Answer);
+    add!(meta::NewNode, meta::RenameMode, locks::LockSpace, locks::LockMode);
     add!(compression::CompressionRequest, compression::CompressionReply);
     add!(migration::MigrationRequest, migration::MigrationReply);
     add!(clients::PendingChanges);
@@ -34,7 +34,7 @@ fn messages_keep_their_bytes() {
     add!(protection::FileChange, junctions::TargetState);
     add!(ServiceReply, Qualifier);
     add!(tokens::FromMount, tokens::ToMount, tokens::TokenMode);
-    add!(meta::InvalidateInodes, meta::InvalidationAck);
+    add!(caching::InvalidateInodes, caching::InvalidationAck);
     add!(caching::Invalidation, caching::PartialReply);
     add!(node::NodeRequest, node::NodeReply, node::Order, node::Outcome);
     add!(admin::AdminRequest, admin::AdminReply, admin::AdminState, admin::AdminStateChange);
@@ -53,7 +53,7 @@ fn messages_keep_their_bytes() {
     add!(data::DataRequest, data::AppendEvent, data::Manage, data::ManageReply);
     add!(data::ReplicaState, data::LocalUse);
     add!(data::ReadReply, data::SameHostAccess, data::LocalHello, data::LocalOpen, data::LocalChunk);
-    add!(Result<meta::MetaReply, WireError>, ErrorKind, FileKind, SetTime, XattrMode, Access, SocketAddr);
+    add!(Result<requests::MetaReply, WireError>, ErrorKind, FileKind, SetTime, XattrMode, Access, SocketAddr);
     golden.value("Attr", attr(), 0);
     golden.check(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/messages.txt"));
 }

@@ -9,8 +9,9 @@ use dfs_proto::msg::admin::{
 };
 use dfs_proto::msg::data::{DataRequest, Manage, ManageReply};
 use dfs_proto::msg::group::{GroupReply, GroupRequest, GroupStatus};
-use dfs_proto::msg::meta::{MetaRequest, ReplicaAt};
+use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::msg::pages::StatusCursor;
+use dfs_proto::msg::requests::MetaRequest;
 use dfs_proto::settings::Setting;
 use dfs_proto::{ErrorKind, InodeId, Name, NodeId};
 use dfs_rpc::call;

@@ -3,7 +3,7 @@
 
 use dfs_meta::machine::reserved::RESTORE_BYTE;
 use dfs_proto::InodeId;
-use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
+use dfs_proto::msg::locks::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
 
 use crate::api::dfs::Dfs;
 use crate::error::Result;

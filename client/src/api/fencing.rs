@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use dfs_proto::msg::meta::{Fencing, LockClaim, Op, OpReply};
+use dfs_proto::msg::locks::{Fencing, LockClaim};
+use dfs_proto::msg::meta::{Op, OpReply};
 use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::{Caller, InodeId, SessionId};
 

@@ -2,7 +2,8 @@
 
 use dfs_proto::msg::gateway::LeaseChange;
 use dfs_proto::msg::hadoop::CallAttempt;
-use dfs_proto::msg::meta::{MetaReply, MetaRequest, Op, OpReply};
+use dfs_proto::msg::meta::{Op, OpReply};
+use dfs_proto::msg::requests::{MetaReply, MetaRequest};
 use dfs_proto::{Caller, InodeId};
 
 use crate::api::dfs::Dfs;

@@ -3,7 +3,7 @@
 use std::borrow::Borrow;
 
 use dfs_proto::msg::calls::Call;
-use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::msg::requests::MetaRequest;
 
 use crate::api::dfs::Dfs;
 use crate::cluster::leader::ATTEMPT;

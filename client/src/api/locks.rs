@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::limits::LOCK_WAIT_MAX_MS;
-use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, MetaReply, MetaRequest, Op, OpReply};
+use dfs_proto::msg::locks::{LockClaim, LockMode, LockOwner, LockRange};
+use dfs_proto::msg::meta::{Op, OpReply};
+use dfs_proto::msg::requests::{MetaReply, MetaRequest};
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
 use futures::future::join_all;
 use tokio::sync::OwnedMutexGuard;

@@ -15,7 +15,7 @@ use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::backup::BackupRequest;
 use dfs_proto::msg::calls::Call;
 use dfs_proto::msg::group::{GroupReply, GroupRequest, GroupStatus};
-use dfs_proto::msg::meta::{MetaReply, MetaRequest};
+use dfs_proto::msg::requests::{MetaReply, MetaRequest};
 use dfs_proto::msg::stripes::StripeRequest;
 use dfs_proto::release::Release;
 use dfs_proto::{ErrorKind, NodeId, Plane, Role};

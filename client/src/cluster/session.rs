@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::time::Duration;
 
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
-use dfs_proto::msg::meta::{MetaReply, MetaRequest, SessionGrant};
+use dfs_proto::msg::requests::{MetaReply, MetaRequest, SessionGrant};
 use dfs_proto::settings::Setting;
 use dfs_proto::{ErrorKind, RequestId, SessionId};
 use dfs_rpc::Moment;

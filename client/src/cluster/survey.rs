@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::group::{GroupReply, GroupRequest};
-use dfs_proto::msg::meta::{MetaReply, MetaRequest};
+use dfs_proto::msg::requests::{MetaReply, MetaRequest};
 use dfs_proto::{ErrorKind, NodeId, WireError};
 use dfs_rpc::RpcError;
 use futures::StreamExt;

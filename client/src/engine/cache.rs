@@ -19,7 +19,8 @@ use std::time::Duration;
 use dfs_meta::machine::effects::Effects;
 use dfs_proto::limits::READDIR_PAGE_MAX;
 use dfs_proto::msg::caching::{Coverage, PartialReply, locks_of};
-use dfs_proto::msg::meta::{Answer, FileRead, MetaReply, MetaRequest, Op, OpReply, PostOpEntry, Query, RenameMode};
+use dfs_proto::msg::meta::{Answer, FileRead, Op, OpReply, Query, RenameMode};
+use dfs_proto::msg::requests::{MetaReply, MetaRequest, PostOpEntry};
 use dfs_proto::{
     Attr, Caller, ErrorKind, FileKind, InodeId, Name, RequestId, SessionId, XattrKinds, XattrName, XattrValue,
 };

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use dfs_proto::msg::calls::Call;
 use dfs_proto::msg::groups::GroupId;
-use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Op, OpReply, Query};
+use dfs_proto::msg::meta::{Answer, Op, OpReply, Query};
 use dfs_proto::msg::qualifier::Qualifier;
+use dfs_proto::msg::requests::{MetaReply, MetaRequest};
 use dfs_proto::{Caller, ErrorKind, RequestId, SessionId};
 use dfs_rpc::{Endpoint, Moment, Pool, Tls};
 use tokio::time::Instant;

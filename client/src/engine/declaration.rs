@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock};
 
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::history::HistoryRequest;
-use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::msg::migration::MigrationRequest;
+use dfs_proto::msg::requests::MetaRequest;
 use dfs_proto::{Caller, InodeId, SessionId};
 use parking_lot::Mutex;
 use tracing::debug;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::msg::history::{HistoryReply, HistoryRequest};
-use dfs_proto::msg::meta::{MetaReply, MetaRequest};
+use dfs_proto::msg::requests::{MetaReply, MetaRequest};
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name, SnapshotId};
 
 use crate::boxed::Boxed;

@@ -23,7 +23,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use dfs_proto::msg::meta::{MetaReply, MetaRequest, Op};
+use dfs_proto::msg::meta::Op;
+use dfs_proto::msg::requests::{MetaReply, MetaRequest};
 use dfs_proto::msg::write_behind::LossReport;
 use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name, Timestamp};
 use parking_lot::{Mutex, ReentrantMutex};

@@ -19,14 +19,13 @@ use dfs_proto::journal_record::RecordReader;
 use dfs_proto::limits::FRAME_MAX;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, Liveness};
 use dfs_proto::msg::backup::{BackupReply, BackupRequest};
-use dfs_proto::msg::caching::{Coverage, Invalidation, PartialReply};
+use dfs_proto::msg::caching::{Coverage, InvalidateInodes, Invalidation, InvalidationAck, PartialReply};
 use dfs_proto::msg::calls::ServiceReply;
 use dfs_proto::msg::data::{AppendEvent, DataRequest, FRAME_HEADER_LEN, ReadReply, SameHostAccess, append_item};
-use dfs_proto::msg::meta::{
-    Answer, InvalidateInodes, InvalidationAck, MetaReply, MetaRequest, Op, OpenedFile, Query, RenameMode,
-};
+use dfs_proto::msg::meta::{Answer, Op, OpenedFile, Query, RenameMode};
 use dfs_proto::msg::migration::{MigrationReply, MigrationRequest};
 use dfs_proto::msg::qualifier::Qualifier;
+use dfs_proto::msg::requests::{MetaReply, MetaRequest};
 use dfs_proto::msg::write_behind::SpaceReply;
 use dfs_proto::settings::Setting;
 use dfs_proto::{

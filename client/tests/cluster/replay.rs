@@ -10,7 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use dfs_client::api::losses::{keep_pending, loss_summary, replay_kept, serve_mount};
 use dfs_client::{Dfs, File, LockOwners, MakeOptions, MountInfo, OpenMode, Options};
-use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace, NewNode};
+use dfs_proto::msg::locks::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
+use dfs_proto::msg::meta::NewNode;
 use dfs_proto::{ErrorKind, InodeId, SessionId, SetAttr, SetTime, Timestamp};
 use tempfile::TempDir;
 

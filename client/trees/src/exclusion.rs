@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dfs_client::{Dfs, Error, Result};
-use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
+use dfs_proto::msg::locks::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
 use dfs_proto::{ErrorKind, InodeId, SessionId};
 use tokio::time::{Instant, sleep};
 

@@ -3,7 +3,7 @@
 
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::keys::is_restricted;
-use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::msg::requests::MetaRequest;
 use dfs_proto::msg::stripes::StripeTicket;
 use dfs_proto::{Access, Capability, CapabilityKey, ChunkId, ErrorKind, NodeId, PeerIdentity, WireError};
 

@@ -11,7 +11,7 @@ use dfs_proto::msg::activity::Load;
 use dfs_proto::msg::data::SHORT_READ_MAX;
 use dfs_proto::msg::data::{ChunkRanges, DataRequest, ReadReply};
 use dfs_proto::msg::keys::is_restricted;
-use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::msg::requests::MetaRequest;
 use dfs_proto::{Access, Capability, ChunkId, Epoch, ErrorKind, Role, WireError};
 use dfs_rpc::trace::{self, TraceId};
 use dfs_rpc::{Connection, SendStream, framed};

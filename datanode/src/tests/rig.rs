@@ -12,8 +12,9 @@ use bytes::{Bytes, BytesMut};
 use dfs_proto::msg::calls::ServiceReply;
 use dfs_proto::msg::confirmation::ConfirmedKeys;
 use dfs_proto::msg::data::{AppendEvent, DataRequest, FRAME_HEADER_LEN, Manage, ManageReply, ReadReply, append_item};
-use dfs_proto::msg::meta::{MetaReply, MetaRequest, ReplicaAt};
+use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::msg::node::{Forming, Heartbeat, HeartbeatReply, NodeReply, NodeRequest, Order, Outcome, ReplicaReport};
+use dfs_proto::msg::requests::{MetaReply, MetaRequest};
 use dfs_proto::release::Release;
 use dfs_proto::{
     Access, Capability, CapabilityKey, ChunkId, ClusterId, Epoch, ErrorKind, FrameHeader, NodeId, PeerIdentity, Plane,

@@ -4,7 +4,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use dfs_client::Space;
 use dfs_proto::limits::{FRAME_MAX, NAME_MAX};
-use dfs_proto::msg::meta::{self, LockClaim, LockMode, LockRange, LockSpace, NewNode};
+use dfs_proto::msg::locks::{self, LockClaim, LockMode, LockRange, LockSpace};
+use dfs_proto::msg::meta::NewNode;
 use dfs_proto::{Attr, FileKind, InodeId, SetTime, Timestamp};
 use fuser::{
     FileAttr, FileHandle, FileType, Generation, INodeNo, LockOwner, LockType, ReplyLock, ReplyStatfs, TimeOrNow,
@@ -61,7 +62,7 @@ pub fn lock_request(
     };
     let last = if end >= LOCK_END { u64::MAX } else { end };
     LockRequest {
-        owner: meta::LockOwner { space, number: owner.0 },
+        owner: locks::LockOwner { space, number: owner.0 },
         range: LockRange { first: start, last },
         mode,
         process,

@@ -12,7 +12,7 @@ use std::time::Duration;
 use dfs_client::Chance;
 use dfs_client::api::clients::Locker;
 use dfs_client::api::locks::{await_reclaim, lock_delegation, lock_in_turn, sync_changes};
-use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
+use dfs_proto::msg::locks::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use dfs_client::LockOwners;
-use dfs_proto::msg::meta::LockOwner;
+use dfs_proto::msg::locks::LockOwner;
 use dfs_proto::{InodeId, SessionId};
 use parking_lot::Mutex;
 use tokio::sync::Notify;

@@ -7,7 +7,7 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
-use dfs_proto::msg::meta::{LockClaim, LockMode, LockRange};
+use dfs_proto::msg::locks::{LockClaim, LockMode, LockRange};
 use dfs_proto::{Caller, ErrorKind, InodeId, Name};
 
 use super::Fs;

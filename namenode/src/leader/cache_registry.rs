@@ -16,8 +16,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
 use dfs_proto::limits::REVOKED_MAX;
-use dfs_proto::msg::caching::Invalidation;
-use dfs_proto::msg::meta::InvalidateInodes;
+use dfs_proto::msg::caching::{InvalidateInodes, Invalidation};
 use dfs_proto::{InodeId, RequestId, SessionId};
 use dfs_rpc::Moment;
 use parking_lot::Mutex;

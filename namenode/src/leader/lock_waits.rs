@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use dfs_meta::Fault;
 use dfs_meta::state::locks::{Held, Holder, conflict, in_the_way};
-use dfs_proto::msg::meta::{LockClaim, LockMode};
+use dfs_proto::msg::locks::{LockClaim, LockMode};
 use dfs_proto::{ErrorKind, InodeId, SessionId, WireError};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -317,7 +317,7 @@ impl Waits {
 
 #[cfg(test)]
 mod tests {
-    use dfs_proto::msg::meta::{LockMode, LockOwner, LockRange, LockSpace};
+    use dfs_proto::msg::locks::{LockMode, LockOwner, LockRange, LockSpace};
 
     use super::*;
 

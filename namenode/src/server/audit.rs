@@ -7,7 +7,8 @@ use dfs_meta::machine::scope;
 use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::history::{HistoryRequest, SnapshotChange};
 use dfs_proto::msg::keys::{KeyRequest, Users, is_restricted};
-use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, OpReply, Query};
+use dfs_proto::msg::meta::{Answer, OpReply, Query};
+use dfs_proto::msg::requests::{MetaReply, MetaRequest};
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name, SessionId, WireError};
 use dfs_rpc::Connection;
 

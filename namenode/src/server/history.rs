@@ -9,7 +9,7 @@ use dfs_meta::machine::history::Flush;
 use dfs_meta::machine::history::mounts::{self, Buffering};
 use dfs_proto::msg::hadoop::CallAttempt;
 use dfs_proto::msg::history::{HistoryReply, HistoryRequest, SnapshotChange};
-use dfs_proto::msg::meta::MetaReply;
+use dfs_proto::msg::requests::MetaReply;
 use dfs_proto::{Caller, ErrorKind, InodeId, PeerIdentity, Role, SessionId, WireError};
 
 use super::{client, delegations, safe_mode, snapshots};

@@ -7,7 +7,8 @@ use dfs_meta::machine::delegated::{self, Touched};
 use dfs_meta::state::locks::Holder;
 use dfs_meta::state::rows;
 use dfs_proto::limits::LOCK_WAIT_MAX_MS;
-use dfs_proto::msg::meta::{LockClaim, MetaReply};
+use dfs_proto::msg::locks::LockClaim;
+use dfs_proto::msg::requests::MetaReply;
 use dfs_proto::{ErrorKind, InodeId, NodeId, SessionId, WireError};
 use tokio::time::Instant;
 

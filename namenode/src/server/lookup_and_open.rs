@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use dfs_proto::WireError;
 use dfs_proto::msg::calls::ServiceReply;
-use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, OpenedFile, Query};
+use dfs_proto::msg::meta::{Answer, OpenedFile, Query};
+use dfs_proto::msg::requests::{MetaReply, MetaRequest};
 use dfs_rpc::trace::TraceId;
 use dfs_rpc::{Connection, SendStream};
 

@@ -10,7 +10,8 @@ use dfs_meta::machine::domain::DomainCommand;
 use dfs_meta::state::rows::heirs::heir;
 use dfs_meta::state::rows::{self, UNDECIDED, grown};
 use dfs_meta::{Command, HolderChange, TAKEN_APART_MAX};
-use dfs_proto::msg::meta::{MetaReply, Op};
+use dfs_proto::msg::meta::Op;
+use dfs_proto::msg::requests::MetaReply;
 use dfs_proto::{ErrorKind, InodeId, NodeId, SessionId, WireError};
 
 use crate::leader::{Leaving, Recall, Removing};

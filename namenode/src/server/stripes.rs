@@ -11,7 +11,7 @@ use dfs_meta::{Fault, View};
 use dfs_planner::erasure;
 use dfs_proto::msg::admin::{ChunkInfo, Liveness};
 use dfs_proto::msg::keys::is_restricted;
-use dfs_proto::msg::meta::MetaReply;
+use dfs_proto::msg::requests::MetaReply;
 use dfs_proto::msg::stripes::{
     STORED_FILES_MAX, STRIPE_CHUNKS_MAX, Share, StripeInfo, StripeReply, StripeRequest, StripeStatus, StripeTicket,
 };

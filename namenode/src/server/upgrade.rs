@@ -8,7 +8,7 @@ use dfs_meta::state::rows;
 use dfs_meta::{Command, Fault, View};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest, AdminState};
 use dfs_proto::msg::keys::is_restricted;
-use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::msg::requests::MetaRequest;
 use dfs_proto::msg::upgrade::{
     Process, ProcessKind, Program, ProgramCount, UPGRADE_LIST_MAX, UpgradeRequest, UpgradeStatus,
 };

@@ -2,7 +2,8 @@
 
 use dfs_proto::limits::{ALLOCATE_MAX, COMMIT_CHUNKS_MAX};
 use dfs_proto::msg::admin::{AdminRequest, AdminStateChange, Liveness};
-use dfs_proto::msg::meta::{ChunkCommit, FileCommit, MetaReply, MetaRequest, NewNode, Op, OpReply};
+use dfs_proto::msg::meta::{ChunkCommit, FileCommit, NewNode, Op, OpReply};
+use dfs_proto::msg::requests::{MetaReply, MetaRequest};
 use dfs_proto::{Caller, Extent, NodeId, RequestId};
 
 use crate::datanodes::{Datanode, live_replicas, new_chunk, write_file};

@@ -1,8 +1,8 @@
 //! Chunks move from full datanodes to empty ones.
 
 use dfs_proto::msg::admin::{AdminRequest, Balance, BalanceStatus};
-use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::msg::node::Order;
+use dfs_proto::msg::requests::MetaRequest;
 use dfs_proto::{ErrorKind, NodeId, Role, WireError};
 
 use crate::datanodes::{Datanode, group, live_replicas, write_file};

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use dfs_client::{Dfs, MakeOptions, Options};
 use dfs_proto::msg::caching::Invalidation;
-use dfs_proto::msg::meta::{MetaReply, MetaRequest, NewNode, Query};
+use dfs_proto::msg::meta::{NewNode, Query};
+use dfs_proto::msg::requests::{MetaReply, MetaRequest};
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, RequestId, Role, SetAttr};
 use dfs_rpc::Moment;
 

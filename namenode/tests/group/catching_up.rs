@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use dfs_proto::Role;
 use dfs_proto::msg::admin::{AdminRequest, NamenodeStatus};
-use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::msg::requests::MetaRequest;
 use rustix::fs::{CWD, FileType, Mode, OFlags};
 
 use crate::request;

@@ -3,9 +3,9 @@
 use dfs_client::Options;
 use dfs_client::admin::{Policy, Storage};
 use dfs_proto::class::Class;
-use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::msg::node::{NodeRequest, Order, Outcome};
 use dfs_proto::msg::placement::VolumeLabel;
+use dfs_proto::msg::requests::MetaRequest;
 use dfs_proto::{InodeId, Role};
 
 use crate::datanodes::{Datanode, write_file};

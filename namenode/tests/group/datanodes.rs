@@ -8,10 +8,11 @@ use dfs_proto::limits::DIGEST_SHARDS;
 use dfs_proto::msg::admin::{
     AdminReply, AdminRequest, AdminState, AdminStateChange, AdminStatePlan, DatanodeStatus, FileInfo, Liveness,
 };
-use dfs_proto::msg::meta::{ChunkCommit, ChunkLocation, FileCommit, MetaReply, MetaRequest, NewNode, Op, OpReply};
+use dfs_proto::msg::meta::{ChunkCommit, ChunkLocation, FileCommit, NewNode, Op, OpReply};
 use dfs_proto::msg::node::{
     Heartbeat, NodeRequest, Order, Outcome, ReplicaReport, ScrubStatus, SyncLatency, VolumeStatus,
 };
+use dfs_proto::msg::requests::{MetaReply, MetaRequest};
 use dfs_proto::{
     Access, ChunkId, Epoch, ErrorKind, Extent, FoundRecord, InodeId, NodeId, RequestId, Role, SessionId, SetAttr,
     Timestamp, WireError,

@@ -114,7 +114,7 @@ fn two_that_have_lost_their_disks_serve_nothing_and_begin_nothing() {
         default_replication: 3,
         min_copies: 2,
     };
-    let initialize = dfs_proto::msg::meta::MetaRequest::Admin(initialize);
+    let initialize = dfs_proto::msg::requests::MetaRequest::Admin(initialize);
     let refused = until("an answer", || match group.admin().ask(first, &initialize) {
         Err(dfs_rpc::RpcError::Refused(error)) => Some(error.kind),
         _ => None,

@@ -1,7 +1,7 @@
 //! Keys that are revoked.
 
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
-use dfs_proto::msg::meta::{MetaReply, MetaRequest};
+use dfs_proto::msg::requests::{MetaReply, MetaRequest};
 use dfs_proto::{ErrorKind, NodeId, Role};
 
 use crate::request;

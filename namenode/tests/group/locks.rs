@@ -1,8 +1,8 @@
 //! Advisory locks are replicated, granted in the order of arrival, and released with their session.
 
-use dfs_proto::msg::meta::{
-    LockClaim, LockMode, LockOwner, LockRange, LockSpace, MetaReply, MetaRequest, Op, SessionGrant,
-};
+use dfs_proto::msg::locks::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
+use dfs_proto::msg::meta::Op;
+use dfs_proto::msg::requests::{MetaReply, MetaRequest, SessionGrant};
 use dfs_proto::{ErrorKind, InodeId, Role, WireError};
 
 use crate::request;

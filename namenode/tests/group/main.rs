@@ -19,7 +19,8 @@ mod recovery;
 mod support;
 
 use dfs_proto::msg::admin::AdminRequest;
-use dfs_proto::msg::meta::{MetaRequest, Op};
+use dfs_proto::msg::meta::Op;
+use dfs_proto::msg::requests::MetaRequest;
 use dfs_proto::{ErrorKind, RequestId, Role, SessionId};
 use support::{Group, kind, mkdir, until};
 

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::group::{GroupReply, GroupRequest};
-use dfs_proto::msg::meta::{MetaRequest, Op};
+use dfs_proto::msg::meta::Op;
+use dfs_proto::msg::requests::MetaRequest;
 use dfs_proto::{ErrorKind, NodeId, Role, SessionId};
 
 use crate::request;
@@ -204,8 +205,9 @@ fn a_change_whose_leader_dies_is_finished_by_the_next_one() {
             };
             let connection = pool.get(&target).await.unwrap();
             asked.send(()).unwrap();
-            let request = dfs_proto::msg::meta::MetaRequest::Admin(dfs_proto::msg::admin::AdminRequest::Group(request));
-            let _: Result<dfs_proto::msg::meta::MetaReply, _> =
+            let request =
+                dfs_proto::msg::requests::MetaRequest::Admin(dfs_proto::msg::admin::AdminRequest::Group(request));
+            let _: Result<dfs_proto::msg::requests::MetaReply, _> =
                 dfs_rpc::call(&connection, &request, std::time::Duration::from_secs(1)).await;
         });
         go.recv().unwrap();

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use dfs_proto::limits::OPEN_AHEAD_MAX;
-use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, NewNode, Op, OpReply, Query, SessionGrant};
+use dfs_proto::msg::meta::{Answer, NewNode, Op, OpReply, Query};
+use dfs_proto::msg::requests::{MetaReply, MetaRequest, SessionGrant};
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, Role};
 use dfs_rpc::RpcError;
 

@@ -8,8 +8,8 @@ use dfs_proto::chunk::digest_shard;
 use dfs_proto::msg::admin::AdminRequest;
 use dfs_proto::msg::backup::{BackupCursor, BackupRequest};
 use dfs_proto::msg::group::{GroupReply, GroupRequest};
-use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::msg::node::Order;
+use dfs_proto::msg::requests::MetaRequest;
 use dfs_proto::version::STATE_VERSION;
 use dfs_proto::{ErrorKind, Role};
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use dfs_proto::WireError;
 use dfs_proto::msg::calls::Call;
-use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::msg::requests::MetaRequest;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

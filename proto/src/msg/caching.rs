@@ -1,9 +1,32 @@
-//! Cache leases that keep a path through a busy directory cached. `CONSISTENCY.md`, section 6.1.
+//! Invalidations, and the cache leases that keep a path through a busy directory cached. `CONSISTENCY.md`, section 6.1.
 
 use serde::{Deserialize, Serialize};
 
-use super::meta::{InvalidateInodes, MetaReply};
+use super::requests::MetaReply;
 use crate::{Attr, InodeId, Name};
+
+/// An invalidation, from the leader to a client on its cache stream. The client must drop the cached attributes of
+/// these inodes, and the cached names in those that are directories.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct InvalidateInodes {
+    /// Consecutive numbers from 1, or 0 if no change waits for the acknowledgement. With 0 and `inodes`, the client
+    /// reports those that it has closed before it answers.
+    pub number: u64,
+    /// At most `limits::REVOKED_MAX`.
+    pub inodes: Vec<InodeId>,
+    /// The recalled delegations: directories that are delegated to this session and files with a journal of this
+    /// session, which another client wants to access. The client must return them with all their pending changes. The
+    /// leader repeats the recall until then. At most `limits::REVOKED_MAX`.
+    pub recalled: Vec<InodeId>,
+    /// Unless this is 0, the session must store all its pending changes, and confirm that with `MetaRequest::Stored`.
+    pub store: u64,
+}
+
+/// From a client to the leader: it has processed all invalidations up to this number.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct InvalidationAck {
+    pub number: u64,
+}
 
 /// From the leader, on a stream that `MetaRequest::OpenCacheStream` has opened. The client answers with an `InvalidationAck`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, Debug)]

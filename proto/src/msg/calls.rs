@@ -9,7 +9,8 @@ use serde::de::DeserializeOwned;
 
 use super::admin::{AdminReply, AdminRequest};
 use super::caching::PartialReply;
-use super::meta::{MetaReply, MetaRequest, OpenedFile};
+use super::meta::OpenedFile;
+use super::requests::{MetaReply, MetaRequest};
 use super::{
     admin, backup, blame, clients, compression, confirmation, console, diagnose, duplicates, group, groups, history,
     junctions, keys, migration, mounts, node, protection, quotas, rates, reachability,

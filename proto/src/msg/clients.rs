@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::meta::{LockClaim, LockOwner};
+use super::locks::{LockClaim, LockOwner};
 use crate::tags::tagged;
 use crate::{InodeId, SessionId};
 

@@ -16,9 +16,8 @@ use dfs_client::api::junctions::is_junction;
 use dfs_client::files::{entries, keep, record, replace};
 use dfs_client::{File, MakeOptions, OpenMode};
 use dfs_proto::msg::groups::GroupId;
-use dfs_proto::msg::meta::{
-    DirEntry, DirPage, LockClaim, LockMode, LockOwner, LockRange, LockSpace, NewNode, RenameMode,
-};
+use dfs_proto::msg::locks::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
+use dfs_proto::msg::meta::{DirEntry, DirPage, NewNode, RenameMode};
 use dfs_proto::{
     Attr, ErrorKind, FileKind, InodeId, Name, SessionId, SetAttr, SetTime, XattrKinds, XattrMode, XattrName, XattrValue,
 };

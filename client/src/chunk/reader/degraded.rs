@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_proto::msg::data::DataRequest;
-use dfs_proto::msg::meta::{ChunkLocation, MetaReply, MetaRequest, ReplicaAt};
+use dfs_proto::msg::meta::{ChunkLocation, ReplicaAt};
+use dfs_proto::msg::requests::{MetaReply, MetaRequest};
 use dfs_proto::msg::stripes::{MemberAt, StripeTicket};
 use dfs_proto::{Capability, ChunkId, ErrorKind, Extent};
 use dfs_rpc::RpcError;

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
 
 use dfs_proto::limits::READDIR_PAGE_MAX;
-use dfs_proto::msg::meta::{DirEntry, DirPage, PostOpEntry};
+use dfs_proto::msg::meta::{DirEntry, DirPage};
+use dfs_proto::msg::requests::PostOpEntry;
 use dfs_proto::{Attr, Caller, FileKind, InodeId, Name};
 
 /// The entries of all listings: about 30 MiB.

@@ -5,7 +5,9 @@ use std::hash::Hash;
 use std::time::Duration;
 
 use dfs_proto::msg::caching::Parent;
-use dfs_proto::msg::meta::{FileRead, LockClaim, LockRange, PostOpEntry};
+use dfs_proto::msg::locks::{LockClaim, LockRange};
+use dfs_proto::msg::meta::FileRead;
+use dfs_proto::msg::requests::PostOpEntry;
 use dfs_proto::{Attr, FileKind, InodeId, Name, RequestId, XattrValue};
 use dfs_rpc::Moment;
 

@@ -3,10 +3,10 @@
 use std::borrow::Borrow;
 use std::sync::{Arc, Weak};
 
-use dfs_proto::msg::caching::Invalidation;
+use dfs_proto::msg::caching::{InvalidateInodes, Invalidation, InvalidationAck};
 use dfs_proto::msg::calls::{Call, OpenCacheStream};
 use dfs_proto::msg::clients::Inquiry;
-use dfs_proto::msg::meta::{InvalidateInodes, InvalidationAck, MetaRequest};
+use dfs_proto::msg::requests::MetaRequest;
 use dfs_proto::{SessionId, WireError};
 use dfs_rpc::{Connection, RecvStream, RpcError, SendStream};
 use tokio_util::sync::CancellationToken;

@@ -4,7 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use dfs_proto::msg::caching::locks_of;
-use dfs_proto::msg::meta::{Answer, LockClaim, LockMode, LockRange, Query};
+use dfs_proto::msg::locks::{LockClaim, LockMode, LockRange};
+use dfs_proto::msg::meta::{Answer, Query};
 use dfs_proto::{Caller, InodeId, SessionId};
 use dfs_rpc::Moment;
 

@@ -4,8 +4,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use dfs_proto::limits::OPENS_PAGE_MAX;
-use dfs_proto::msg::meta::{MetaRequest, Op, OpReply};
+use dfs_proto::msg::meta::{Op, OpReply};
 use dfs_proto::msg::qualifier::Qualifier;
+use dfs_proto::msg::requests::MetaRequest;
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
 use tokio::time::{Instant, sleep_until};
 use tracing::{debug, error};

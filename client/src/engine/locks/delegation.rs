@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use dfs_proto::msg::meta::{LockClaim, LockOwner, LockRange, Op};
+use dfs_proto::msg::locks::{LockClaim, LockOwner, LockRange};
+use dfs_proto::msg::meta::Op;
 use dfs_proto::{Caller, ErrorKind, InodeId};
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::Instant;

@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use dfs_proto::msg::meta::{LockOwner, Op};
+use dfs_proto::msg::locks::LockOwner;
+use dfs_proto::msg::meta::Op;
 use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::{Caller, SessionId};
 use futures::future::join_all;

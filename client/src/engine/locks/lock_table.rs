@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use dfs_meta::state::locks::{self, Held};
-use dfs_proto::msg::meta::{LockClaim, LockOwner, LockRange};
+use dfs_proto::msg::locks::{LockClaim, LockOwner, LockRange};
 use dfs_proto::{InodeId, SessionId};
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -204,7 +204,7 @@ impl LockTable {
 mod tests {
 
     use dfs_proto::ErrorKind;
-    use dfs_proto::msg::meta::{LockMode, LockSpace};
+    use dfs_proto::msg::locks::{LockMode, LockSpace};
 
     use super::*;
 

@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_proto::msg::meta::LockClaim;
+use dfs_proto::msg::locks::LockClaim;
 use dfs_proto::{InodeId, SessionId};
 use parking_lot::Mutex;
 use tokio::time::Instant;

@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use dfs_proto::msg::meta::{LockClaim, Op};
+use dfs_proto::msg::locks::LockClaim;
+use dfs_proto::msg::meta::Op;
 use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
 use futures::stream::{self, StreamExt};

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use dfs_proto::msg::clients::{ClientsRequest, HOST_MAX, LOCKS_LISTED_MAX, LockReport, LockUser, PROGRAM_MAX};
-use dfs_proto::msg::meta::LockOwner;
+use dfs_proto::msg::locks::LockOwner;
 use dfs_proto::{InodeId, SessionId};
 use tokio::time::{Instant, timeout_at};
 use tracing::debug;

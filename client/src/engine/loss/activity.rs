@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use dfs_proto::SessionId;
 use dfs_proto::msg::calls;
-use dfs_proto::msg::meta::MetaRequest;
 use dfs_proto::msg::mounts::MountState;
+use dfs_proto::msg::requests::MetaRequest;
 use dfs_rpc::Moment;
 use parking_lot::Mutex;
 use tracing::debug;

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use dfs_proto::msg::caching::PartialReply;
 use dfs_proto::msg::calls;
 use dfs_proto::msg::calls::PartialQuery;
-use dfs_proto::msg::meta::{Answer, MetaRequest, OpenedFile, Query};
+use dfs_proto::msg::meta::{Answer, OpenedFile, Query};
+use dfs_proto::msg::requests::MetaRequest;
 use dfs_proto::{Attr, Caller, FileKind};
 
 use crate::cluster::leader::{ATTEMPT, CallError};

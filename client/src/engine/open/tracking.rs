@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use dfs_proto::InodeId;
 use dfs_proto::limits::OPENS_PAGE_MAX;
-use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::msg::requests::MetaRequest;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dfs_proto::InodeId;
 use dfs_proto::msg::activity::{READ_REPORT_MAX, ReadReport};
-use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::msg::requests::MetaRequest;
 use tracing::debug;
 
 use crate::deadline::Deadline;

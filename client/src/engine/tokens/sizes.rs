@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::msg::requests::MetaRequest;
 use dfs_proto::msg::tokens::FromMount;
 use dfs_proto::release::PREVIOUS_RULES;
 use dfs_proto::{ErrorKind, InodeId};

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
-use dfs_proto::msg::meta::{MetaReply, MetaRequest};
+use dfs_proto::msg::requests::{MetaReply, MetaRequest};
 use dfs_proto::msg::tokens::{ALIVE_INTERVAL, CLAIMS_MAX, Claim, FromMount, ToMount, TokenMode};
 use dfs_proto::{ErrorKind, InodeId, SessionId, WireError};
 use dfs_rpc::{RecvStream, RpcError, SendStream};

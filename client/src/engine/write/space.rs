@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::ErrorKind;
-use dfs_proto::msg::meta::{MetaReply, MetaRequest};
+use dfs_proto::msg::requests::{MetaReply, MetaRequest};
 use dfs_proto::msg::write_behind::{RESERVATION_MAX, RESERVATION_VALID_MS, SpaceReply, SpaceRequest};
 use dfs_rpc::Moment;
 use parking_lot::Mutex;

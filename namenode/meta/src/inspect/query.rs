@@ -19,7 +19,8 @@ use std::collections::BTreeSet;
 use dfs_proto::content_hash::FileHashes;
 use dfs_proto::limits::{FILE_PAGE_CHUNKS, FILE_PAGE_EXTENTS, READDIR_PAGE_MAX};
 use dfs_proto::msg::admin::{ChunkInfo, FileInfo, Liveness};
-use dfs_proto::msg::meta::{Answer, DirEntry, DirPage, LockClaim, Op, OpenedFile, Query, StatFs};
+use dfs_proto::msg::locks::LockClaim;
+use dfs_proto::msg::meta::{Answer, DirEntry, DirPage, Op, OpenedFile, Query, StatFs};
 use dfs_proto::{Caller, ErrorKind, Grant, InodeId, Name, NodeId, Refusal, SessionId, Timestamp, WireError};
 
 use crate::machine::delegated::{self, Touched};

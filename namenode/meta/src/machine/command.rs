@@ -8,9 +8,10 @@ use dfs_proto::msg::admin::{AdminState, Balance, Trash};
 use dfs_proto::msg::hadoop::CallAttempt;
 use dfs_proto::msg::history::SnapshotChange;
 use dfs_proto::msg::keys::{KeyInfo, Renewal};
-use dfs_proto::msg::meta::{Op, OpReply, SessionGrant};
+use dfs_proto::msg::meta::{Op, OpReply};
 use dfs_proto::msg::node::Piece;
 use dfs_proto::msg::qualifier::Qualifier;
+use dfs_proto::msg::requests::SessionGrant;
 use dfs_proto::settings::Setting;
 use dfs_proto::tags::tagged;
 use dfs_proto::{

@@ -1,7 +1,8 @@
 //! Keeps other protocols from destroying the current version of an S3 object, because only the gateway can move it into
 //! the bucket's history. See `consistency/history.md`, section 15.15.
 
-use dfs_proto::msg::meta::{LockRange, Op};
+use dfs_proto::msg::locks::LockRange;
+use dfs_proto::msg::meta::Op;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name, SessionId, XattrKinds};
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;

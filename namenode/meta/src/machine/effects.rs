@@ -2,7 +2,8 @@
 //!
 //! `Effects::of` has no wildcard arm, so a new operation does not compile until it is described here.
 
-use dfs_proto::msg::meta::{FileCommit, LockClaim, LockOwner, Op, RenameMode};
+use dfs_proto::msg::locks::{LockClaim, LockOwner};
+use dfs_proto::msg::meta::{FileCommit, Op, RenameMode};
 use dfs_proto::{InodeId, Name};
 
 use crate::machine::command::Command;

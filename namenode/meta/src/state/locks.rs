@@ -4,7 +4,7 @@
 //! owner's locks in its range, and adjacent locks of the same mode merge.
 
 use dfs_proto::SessionId;
-use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
+use dfs_proto::msg::locks::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
 
 /// The cluster-wide identity of a lock's owner.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]

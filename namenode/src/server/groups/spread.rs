@@ -11,7 +11,7 @@ use dfs_proto::msg::admin::AdminStatePlan;
 use dfs_proto::msg::calls::Call;
 use dfs_proto::msg::group::{GroupReply, GroupRequest};
 use dfs_proto::msg::groups::{Contact, GroupEntry, GroupId, GroupsReply, GroupsRequest, SharedItem};
-use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::msg::requests::MetaRequest;
 use dfs_proto::{ErrorKind, NodeId, Plane, Role, WireError, codec};
 use dfs_rpc::{RpcError, Target};
 use futures::future::{join_all, select_ok};

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use dfs_client::{ClusterConfig, Dfs, NodeAddr, Options};
 use dfs_meta::{Change, MemoryView};
 use dfs_proto::msg::admin::{AdminStateChange, Member};
-use dfs_proto::msg::meta::{MetaReply, MetaRequest};
+use dfs_proto::msg::requests::{MetaReply, MetaRequest};
 use dfs_proto::{ClusterId, InodeId, NodeId, Plane, Role};
 use dfs_rpc::pki::Authority;
 use dfs_rpc::{Connection, Endpoint, Fabric, Handler, Network, RecvStream, Tls, TlsFiles};

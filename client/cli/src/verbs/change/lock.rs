@@ -8,7 +8,8 @@ use std::time::Duration;
 use dfs_client::api::groups;
 use dfs_client::{Chance, Dfs, File, MakeOptions, OpenMode};
 use dfs_proto::msg::junctions::FENCING_BYTE;
-use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace, NewNode};
+use dfs_proto::msg::locks::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
+use dfs_proto::msg::meta::NewNode;
 use dfs_proto::{ErrorKind, FileKind, InodeId, SessionId};
 use tokio::time::Instant;
 

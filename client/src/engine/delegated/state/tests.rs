@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use dfs_proto::codec;
 use dfs_proto::limits::{CONTROL_FRAME_MAX, GROUPS_MAX, NAME_MAX, PATH_MAX, XATTR_VALUE_MAX};
-use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::msg::requests::MetaRequest;
 use dfs_proto::{RequestId, SetAttr, SetTime, Timestamp, XattrMode, XattrName, XattrValue};
 
 use super::*;

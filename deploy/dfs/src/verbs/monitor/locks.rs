@@ -14,7 +14,7 @@ use dfs_client::Dfs;
 use dfs_client::api::{clients, groups};
 use dfs_proto::msg::clients::{LOCKS_LISTED_MAX, ListedLock};
 use dfs_proto::msg::groups::GroupId;
-use dfs_proto::msg::meta::{LockMode, LockRange, LockSpace};
+use dfs_proto::msg::locks::{LockMode, LockRange, LockSpace};
 use dfs_proto::{ErrorKind, FileKind, InodeId};
 use serde_json::{Value, json};
 

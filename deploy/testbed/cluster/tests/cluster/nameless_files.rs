@@ -4,7 +4,8 @@ use std::cell::Cell;
 
 use dfs_cluster::fault::poll_until;
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
-use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, NewNode, Op, OpReply, Query};
+use dfs_proto::msg::meta::{Answer, NewNode, Op, OpReply, Query};
+use dfs_proto::msg::requests::{MetaReply, MetaRequest};
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, RequestId, SessionId, WireError};
 
 use crate::bed::{Bed, DEADLINE};

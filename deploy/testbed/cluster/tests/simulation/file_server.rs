@@ -4,7 +4,8 @@ use anyhow::ensure;
 use dfs_client::{Caller, Dfs, ErrorKind, InodeId, MakeOptions, NewNode, RenameMode, SetAttr};
 use dfs_cluster::Dice;
 use dfs_proto::limits::READDIR_PAGE_MAX;
-use dfs_proto::msg::meta::{DirEntry, LockClaim, LockMode, LockOwner, LockRange, LockSpace};
+use dfs_proto::msg::locks::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
+use dfs_proto::msg::meta::DirEntry;
 
 use crate::bed::Bed;
 use crate::commits::{TWO_MOUNTS, mkdir, name};

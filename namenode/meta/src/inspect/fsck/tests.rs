@@ -1,6 +1,7 @@
 use dfs_proto::limits::CHUNK_MAX;
 use dfs_proto::msg::admin::{AdminState, FsckReport};
-use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace, Op};
+use dfs_proto::msg::locks::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
+use dfs_proto::msg::meta::Op;
 use dfs_proto::{Epoch, NodeId, XattrValue};
 
 use super::*;

@@ -2,7 +2,7 @@
 //! request, and last until another session takes a conflicting one. `CONSISTENCY.md`, section 3.
 
 use dfs_proto::limits::LOCKS_PER_INODE_MAX;
-use dfs_proto::msg::meta::{LockClaim, LockSpace};
+use dfs_proto::msg::locks::{LockClaim, LockSpace};
 use dfs_proto::{ErrorKind, InodeId, SessionId};
 
 use crate::machine::history::mounts;
@@ -144,7 +144,8 @@ fn store(tx: &mut Tx<'_>, inode: InodeId, locks: Vec<ExpiredLock>) -> Result<(),
 #[cfg(test)]
 mod tests {
     use dfs_proto::NodeId;
-    use dfs_proto::msg::meta::{LockMode, LockOwner, LockRange, NewNode, Op, OpReply};
+    use dfs_proto::msg::locks::{LockMode, LockOwner, LockRange};
+    use dfs_proto::msg::meta::{NewNode, Op, OpReply};
     use dfs_proto::msg::qualifier::Qualifier;
 
     use super::*;

@@ -4,7 +4,8 @@
 use std::collections::BTreeSet;
 
 use dfs_proto::limits::{LOCKS_PER_INODE_MAX, LOCKS_PER_SESSION_MAX};
-use dfs_proto::msg::meta::{LockClaim, LockOwner, LockRange, LockSpace, OpReply};
+use dfs_proto::msg::locks::{LockClaim, LockOwner, LockRange, LockSpace};
+use dfs_proto::msg::meta::OpReply;
 use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::{ErrorKind, InodeId, SessionId};
 

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use dfs_proto::msg::meta::{OpReply, SessionGrant};
+use dfs_proto::msg::meta::OpReply;
+use dfs_proto::msg::requests::SessionGrant;
 use dfs_proto::{ChunkId, ErrorKind, NodeId, SessionId, Timestamp};
 
 use crate::machine::chunks;

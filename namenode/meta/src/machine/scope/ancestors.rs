@@ -4,7 +4,8 @@
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::junctions::{FENCING_BYTE, JunctionId, MAPPED_RENAME};
 use dfs_proto::msg::keys::Scope;
-use dfs_proto::msg::meta::{LockMode, Op, Query, RenameMode};
+use dfs_proto::msg::locks::LockMode;
+use dfs_proto::msg::meta::{Op, Query, RenameMode};
 use dfs_proto::{Caller, ErrorKind, InodeId, SnapshotId, trash};
 
 use super::Guard;

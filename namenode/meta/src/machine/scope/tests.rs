@@ -3,7 +3,8 @@ mod delegations;
 use dfs_proto::msg::admin::Trash;
 use dfs_proto::msg::gateway::{Condition, LeaseChange, NewFile, Unvisited};
 use dfs_proto::msg::keys::{KeyInfo, NOBODY, RESTRICTED_IDS, Renewal};
-use dfs_proto::msg::meta::{ChunkCommit, LockClaim, NewNode, OpReply, OpenedFile, RenameMode, Step};
+use dfs_proto::msg::locks::LockClaim;
+use dfs_proto::msg::meta::{ChunkCommit, NewNode, OpReply, OpenedFile, RenameMode, Step};
 use dfs_proto::{Access, Attr, ChunkId, Epoch, Extent, Role, SetAttr, SnapshotId, Timestamp, XattrMode, XattrValue};
 
 use super::copies::AccessCommand;

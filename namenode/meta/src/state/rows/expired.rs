@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use dfs_proto::msg::meta::LockClaim;
+use dfs_proto::msg::locks::LockClaim;
 use dfs_proto::{InodeId, NodeId, SessionId, Timestamp};
 use serde::{Deserialize, Serialize};
 

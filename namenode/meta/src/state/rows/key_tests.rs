@@ -7,7 +7,7 @@ use dfs_golden::Golden;
 use dfs_proto::class::Class;
 use dfs_proto::erasure::Scheme;
 use dfs_proto::msg::junctions::JunctionId;
-use dfs_proto::msg::meta::{LockOwner, LockSpace};
+use dfs_proto::msg::locks::{LockOwner, LockSpace};
 use dfs_proto::msg::owners::Owner;
 use dfs_proto::settings::Setting;
 use dfs_proto::{ChunkId, Extent, InodeId, Name, NodeId, SessionId, SnapshotId, Timestamp, XattrKinds, XattrName};

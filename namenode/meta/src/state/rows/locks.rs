@@ -1,6 +1,6 @@
 //! Advisory locks, and the number that each session has.
 
-use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
+use dfs_proto::msg::locks::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
 use dfs_proto::{InodeId, SessionId};
 use serde::{Deserialize, Serialize};
 

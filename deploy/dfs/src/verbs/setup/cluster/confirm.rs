@@ -10,7 +10,7 @@ use dfs_client::api::leader::ask_leader;
 use dfs_proto::NodeId;
 use dfs_proto::msg::confirmation::ConfirmedKeys;
 use dfs_proto::msg::keys::is_restricted;
-use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::msg::requests::MetaRequest;
 use serde_json::json;
 
 use crate::new_keys;

@@ -20,7 +20,7 @@ use dfs_client::api::leader::ask_leader;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::msg::admin::{AdminState, Liveness};
 use dfs_proto::msg::keys::{KEY_NAME_MAX, KeyInfo, Scope, Users, is_restricted};
-use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::msg::requests::MetaRequest;
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, NodeId, Role};
 use dfs_rpc::pki::{self, Authority, LIFETIME_MAX};
 use serde_json::{Value, json};

@@ -19,13 +19,12 @@ use dfs_proto::msg::hadoop::{CallAttempt, ForHadoop};
 use dfs_proto::msg::history::{HistoryRequest, SnapshotChange};
 use dfs_proto::msg::keys::{KeyInfo, KeyRequest, Renewal, Scope};
 use dfs_proto::msg::listing::{KeyListing, KeyRange};
-use dfs_proto::msg::meta::{
-    Fencing, FileCommit, FileRead, LocateLen, LockClaim, LockMode, LockOwner, LockRange, LockSpace, MetaRequest,
-    NewNode, Op, Query, RenameMode, Step,
-};
+use dfs_proto::msg::locks::{Fencing, LockClaim, LockMode, LockOwner, LockRange, LockSpace};
+use dfs_proto::msg::meta::{FileCommit, FileRead, LocateLen, NewNode, Op, Query, RenameMode, Step};
 use dfs_proto::msg::node::{Heartbeat, NodeRequest};
 use dfs_proto::msg::placement::PlacementRequest;
 use dfs_proto::msg::policy::PolicyRequest;
+use dfs_proto::msg::requests::MetaRequest;
 use dfs_proto::msg::rotation::{Generations, RootBundle};
 use dfs_proto::msg::stripes::{MemberAt, StripeLayout, StripeRequest, StripeTicket};
 use dfs_proto::msg::upgrade::UpgradeRequest;

@@ -6,7 +6,8 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use dfs_cluster::{ReservedPort, output_within};
-use dfs_proto::msg::meta::{Answer, MetaReply, MetaRequest, Op, Query};
+use dfs_proto::msg::meta::{Answer, Op, Query};
+use dfs_proto::msg::requests::{MetaReply, MetaRequest};
 use dfs_proto::{Access, Caller, Capability, ErrorKind, Grant, InodeId, SessionId, WireError, codec};
 use rustix::fs::{XattrFlags, getxattr, listxattr, setxattr};
 use rustix::io::Errno;

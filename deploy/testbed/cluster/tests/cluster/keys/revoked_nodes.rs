@@ -8,7 +8,8 @@ use std::time::Duration;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::msg::admin::{AdminReply, AdminRequest};
 use dfs_proto::msg::keys::{KeyReply, KeyRequest};
-use dfs_proto::msg::meta::{Answer, LocateLen, MetaReply, MetaRequest, Query};
+use dfs_proto::msg::meta::{Answer, LocateLen, Query};
+use dfs_proto::msg::requests::{MetaReply, MetaRequest};
 use dfs_proto::msg::rotation::Generations;
 use dfs_proto::{Caller, ErrorKind, InodeId, Name, NodeId};
 

@@ -5,8 +5,9 @@ use std::net::UdpSocket;
 
 use dfs_proto::limits::DIGEST_SHARDS;
 use dfs_proto::msg::data::{ChunkRanges, DataRequest};
-use dfs_proto::msg::meta::{Answer, LocateLen, MetaReply, MetaRequest, Query};
+use dfs_proto::msg::meta::{Answer, LocateLen, Query};
 use dfs_proto::msg::node::{Heartbeat, NodeReply, NodeRequest};
+use dfs_proto::msg::requests::{MetaReply, MetaRequest};
 use dfs_proto::msg::stripes::{MemberAt, StripeLayout, StripeTicket};
 use dfs_proto::{
     Access, Caller, Capability, CapabilityKey, Epoch, ErrorKind, Grant, InodeId, Name, NodeId, Role, Timestamp,

@@ -13,7 +13,8 @@ use dfs_proto::msg::data::{
     SameHostAccess,
 };
 use dfs_proto::msg::keys::{KeyReply, KeyRequest};
-use dfs_proto::msg::meta::{Answer, ChunkLocation, MetaReply, MetaRequest, Query};
+use dfs_proto::msg::meta::{Answer, ChunkLocation, Query};
+use dfs_proto::msg::requests::{MetaReply, MetaRequest};
 use dfs_proto::{Access, Caller, Capability, Epoch, ErrorKind, Name, NodeId, Plane, Role, SessionId, WireError};
 use dfs_rpc::{Connection, Endpoint, Network, Pool, RpcError, Target, Tls, call};
 use tokio::runtime::Runtime;

@@ -8,7 +8,7 @@ use dfs_client::api::leader::ask_leader;
 use dfs_client::{Dfs, ErrorKind, InodeId, NodeId, Options, RenameMode};
 use dfs_proto::Role;
 use dfs_proto::msg::keys::RESTRICTED_IDS;
-use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::msg::requests::MetaRequest;
 use dfs_trees::moving::Move;
 
 use super::{INSIDE, ROOT, add, chmod, kind, name, run};

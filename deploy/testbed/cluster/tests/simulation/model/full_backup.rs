@@ -10,7 +10,7 @@ use dfs_cluster::Dice;
 use dfs_namenode::backup::KeyPolicy;
 use dfs_proto::ErrorKind;
 use dfs_proto::msg::confirmation::ConfirmedKeys;
-use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::msg::requests::MetaRequest;
 use tempfile::TempDir;
 use tracing::info;
 

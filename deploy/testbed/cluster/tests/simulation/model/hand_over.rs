@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use dfs_client::api::restart::{self, SavedClient, SavedHandle};
 use dfs_client::{ErrorKind, InodeId, OpenMode};
-use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
+use dfs_proto::msg::locks::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
 
 use super::plan::Feature;
 use super::state::{Version, content};

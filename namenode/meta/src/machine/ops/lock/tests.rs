@@ -1,4 +1,5 @@
-use dfs_proto::msg::meta::{Answer, Fencing, LockMode, Op, Query};
+use dfs_proto::msg::locks::{Fencing, LockMode};
+use dfs_proto::msg::meta::{Answer, Op, Query};
 
 use super::*;
 use crate::machine::command::Command;

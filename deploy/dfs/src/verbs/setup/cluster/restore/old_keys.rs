@@ -6,7 +6,7 @@ use dfs_cli::context::Context;
 use dfs_client::api::leader::ask_leader;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::msg::confirmation::ConfirmedKeys;
-use dfs_proto::msg::meta::MetaRequest;
+use dfs_proto::msg::requests::MetaRequest;
 
 use super::REPORT_WAIT;
 use crate::invitation::holders::Holder;

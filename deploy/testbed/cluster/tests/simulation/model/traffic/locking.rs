@@ -6,7 +6,7 @@ use std::time::Duration;
 use dfs_client::{Dfs, Error};
 use dfs_cluster::history::Nanos;
 use dfs_cluster::{Dice, Invariant, Verdict};
-use dfs_proto::msg::meta::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
+use dfs_proto::msg::locks::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
 use dfs_proto::{ErrorKind, InodeId};
 use tokio::time::sleep;
 
