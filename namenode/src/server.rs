@@ -1,8 +1,8 @@
 //! The server of the meta plane, which answers clients, administrators and datanodes.
 //!
 //! `describe` gives each request its permitted roles and its deadline. Before a handler runs, the server checks the
-//! sender's certificate, then the scope of a restricted key, and then the state of an upgrade. This file dispatches the
-//! requests of version 0.3.0, and `added` the newer ones.
+//! sender's certificate, then the scope of a restricted key, and then the state of an upgrade. `dispatch` then calls the
+//! request's handler.
 
 mod accesses;
 pub mod activity;

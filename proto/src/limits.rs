@@ -208,7 +208,7 @@ pub const SUBTREES_TARGET: usize = 64;
 /// Recorded subtrees of one file. Only a file with many gaps, which prevent merging, exceeds `SUBTREES_TARGET`.
 pub const SUBTREES_MAX: usize = 1024;
 
-/// Subtrees in one commit. With a full sequence and a full commit they stay below `CONTROL_FRAME_MAX`.
+/// Subtrees in one commit. With a full batch and a full commit they stay below `CONTROL_FRAME_MAX`.
 pub const COMMIT_SUBTREES_MAX: usize = 4096;
 
 /// Names in one `Query::Resolve`: the most that a path of `PATH_MAX` bytes has.
@@ -238,5 +238,5 @@ pub const LEASE_HOLDER_MAX: usize = 255;
 /// A write lease can be taken over this long after its last renewal. HDFS clients renew every 30 s.
 pub const WRITE_LEASE_MS: i64 = 60_000;
 
-/// The supplementary groups of a request's caller. A step of a sequence has at most `GROUPS_MAX`.
+/// The supplementary groups of a request's caller. A step of a batch has at most `GROUPS_MAX`.
 pub const REQUEST_GROUPS_MAX: usize = 1024;

@@ -1,7 +1,7 @@
 //! The refusals that callers must tell apart from others of the same kind.
 //!
-//! `ErrorKind` and `WireError` are released and cannot grow, so callers recognise these refusals by their words. The
-//! previous release sends and recognises the same words, so they must not change.
+//! A refusal is encoded as a kind and a message, so [`Reason::of`] recognises these by their words. The previous release
+//! sends and recognises the same words, and stored replies contain them, so they must not change.
 
 use std::fmt::Display;
 

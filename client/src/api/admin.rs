@@ -254,7 +254,7 @@ impl Dfs {
         dry_run: bool,
     ) -> Result<AdminStatePlan> {
         let reply = self.admin(AdminRequest::ChangeAdminState { node, change, dry_run }, THOROUGH).await?;
-        expect_reply!(reply, AdminReply::AdminStatePlan(plan) => *plan, "ChangeDuty")
+        expect_reply!(reply, AdminReply::AdminStatePlan(plan) => *plan, "ChangeAdminState")
     }
 
     /// Starts a verification of every replica on `nodes`, or on all live datanodes if the list is empty.

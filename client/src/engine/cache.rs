@@ -481,7 +481,7 @@ impl Client {
                         sent => sent?,
                     };
                 let MetaReply::CacheableAnswer { answer, valid_ms } = reply else {
-                    return Err(unexpected_answer("WatchedQuery"));
+                    return Err(unexpected_answer("PartialQuery"));
                 };
                 // The leader cannot answer yet, and a plain query waits for it.
                 if answer.as_ref().is_err_and(|error| error.kind.retryable()) {

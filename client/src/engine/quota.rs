@@ -393,7 +393,7 @@ impl Client {
     pub async fn effective_policy(self: &Arc<Self>, inode: InodeId) -> Result<EffectivePolicy> {
         let root = Caller::ROOT;
         let reply = self.ask_when_sent(|| self.query(&root, Query::EffectivePolicy { inode })).await?;
-        expect_reply!(reply, Answer::EffectivePolicy(effective_policy) => effective_policy, "Governance")
+        expect_reply!(reply, Answer::EffectivePolicy(effective_policy) => effective_policy, "EffectivePolicy")
     }
 
     /// Asks about an inode, and asks again after sending the queue if the leader may not know the inode yet.

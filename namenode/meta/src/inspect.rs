@@ -1,4 +1,4 @@
-//! Answers and reports that change nothing. This layer imports `plan`, `machine` and `state`.
+//! Answers and reports that change nothing. This layer imports `machine` and `state`.
 
 pub mod audit;
 pub mod fsck;

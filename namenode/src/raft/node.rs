@@ -386,7 +386,7 @@ fn raft_config(config: &Config) -> anyhow::Result<openraft::Config> {
         heartbeat_interval: config.timers.heartbeat_interval_ms,
         election_timeout_min: config.timers.election_timeout_min_ms,
         election_timeout_max: config.timers.election_timeout_max_ms,
-        // Until `allow_elections`.
+        // The module `elections` decides when openraft's own timer may run.
         enable_elect: false,
         // openraft passes this on only as a hint. A transfer is limited by its progress instead.
         install_snapshot_timeout: 60_000,

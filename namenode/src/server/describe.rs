@@ -127,7 +127,7 @@ pub fn of(request: &MetaRequest) -> Description {
         Description { inode: effects.subject, label, ..of_session(effects.name, session) }
     };
     match request {
-        // `dfs_meta::scope` keeps these within the scope of a restricted key.
+        // `dfs_meta::machine::scope` keeps these within the scope of a restricted key.
         MetaRequest::OpenSession { .. } => of_client("open session"),
         MetaRequest::Mutate { id, op, hadoop: None, .. } => of_mutation(&id.session, op),
         MetaRequest::Query { session, query, .. } => Description {

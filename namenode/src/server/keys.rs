@@ -1,5 +1,5 @@
-//! Requests about keys, revocation, and the checks of a restricted key's scope. `dfs_meta::scope` decides about
-//! operations and queries.
+//! Requests about keys, revocation, and the checks of a restricted key's scope. `dfs_meta::machine::scope`
+//! decides about operations and queries.
 
 use std::sync::Arc;
 

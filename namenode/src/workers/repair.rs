@@ -1,5 +1,5 @@
 //! Restores the replicas of every sealed chunk, and moves replicas from full datanodes to emptier ones. Each pass
-//! advances the survey, gets a plan from `dfs_meta::repair`, and turns it into orders and commands. On a follower, a
+//! advances the survey, gets a plan from `dfs_planner::repair`, and turns it into orders and commands. On a follower, a
 //! pass only advances the survey.
 
 use std::collections::BTreeSet;

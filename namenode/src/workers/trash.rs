@@ -1,4 +1,4 @@
-//! Purges the expired entries of the trash. `dfs_meta::trash` decides which are due.
+//! Purges the expired entries of the trash. `dfs_meta::inspect::purge` decides which are due.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

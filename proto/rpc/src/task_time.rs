@@ -1,5 +1,5 @@
 //! Logs the processor time of the data path's serial tasks, for `cargo xtask bench tasks`. The log filter
-//! `crate::task_time=trace` turns it on.
+//! `dfs_rpc::task_time=trace` turns it on.
 
 use std::future::poll_fn;
 use std::time::Duration;

@@ -96,7 +96,7 @@ pub struct SameHostAccess {
 
 impl std::fmt::Debug for SameHostAccess {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("LocalDoor").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("SameHostAccess").field("name", &self.name).finish_non_exhaustive()
     }
 }
 

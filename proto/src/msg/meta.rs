@@ -25,7 +25,7 @@ use crate::xattr::{XattrMode, XattrName, XattrValue};
 #[tagged]
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Op {
-    /// Creates a file, directory, symlink or special file. Reply: `Made`.
+    /// Creates a file, directory, symlink or special file. Clients send `MakeMasked` instead. Reply: `Made`.
     Make {
         parent: InodeId,
         name: Name,
@@ -226,7 +226,7 @@ pub struct Step {
     pub inode: Option<InodeId>,
     /// `MakeMasked`, `Open`, `Link`, `Unlink`, `Rmdir`, `Rename`, `SetAttr` without a size, `SetXattr`,
     /// `RemoveXattr`, `Release` or `Elided`. The last step may be a `Commit`; its grants may be unsigned, because
-    /// the sequence may create its files. A restricted key must then have opened each file in the sequence, or own it.
+    /// the batch may create its files. A restricted key must then have opened each file in the batch, or own it.
     #[serde(deserialize_with = "op_of_step")]
     pub op: Op,
 }
@@ -332,7 +332,7 @@ pub enum OpReply {
     Batch {
         grants: Vec<Grant>,
     } = 9,
-    /// The reply to a sequence whose last step is a `Commit`: `Batch` and `Committed` in one.
+    /// The reply to a batch whose last step is a `Commit`: `Batch` and `Committed` in one.
     BatchCommitted {
         grants: Vec<Grant>,
         files: Vec<Attr>,

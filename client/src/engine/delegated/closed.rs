@@ -155,7 +155,7 @@ impl Client {
             None if steps.is_empty() => {}
             None => match self.mutate_for_delegation(owner, Op::Batch { steps }, None).await? {
                 OpReply::Batch { grants } => grants.into_iter().for_each(|grant| self.granted(grant)),
-                _ => return Err(unexpected_answer("Sequence")),
+                _ => return Err(unexpected_answer("Batch")),
             },
         }
         self.delegated.state.write().done(sending);
@@ -204,7 +204,7 @@ impl Client {
                 self.delegated.state.write().done(sending);
                 return Ok(());
             }
-            Ok(_) => unexpected_answer("Sequence"),
+            Ok(_) => unexpected_answer("Batch"),
             Err(error) => error,
         };
         // The closes stay in the queue in every case, so no later step is sent before their data.

@@ -26,7 +26,7 @@ struct Record {
     key_hash: Option<u64>,
 }
 
-/// Precedes every operation except the steps of a sequence, which a mount has acknowledged already.
+/// Precedes every operation except the steps of a batch, which a mount has acknowledged already.
 pub(crate) fn admit(view: &dyn View, session: SessionId, op: &Op) -> Result<(), Failure> {
     // These store the writes to a file whose open the leader has admitted.
     if matches!(op, Op::Commit { .. } | Op::MakeDelegated { .. } | Op::BeginJournal { .. }) {

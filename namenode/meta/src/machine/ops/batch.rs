@@ -1,4 +1,4 @@
-//! Sequence: a batch of the changes that a session has made in its delegated directories, in their original order. Its
+//! Batch: the changes that a session has made in its delegated directories, in their original order. Its
 //! programs already have their results, so a refused step means that the session's copy of the rows wrongly allowed it.
 //!
 //! The last step may commit the bytes of files that were closed during the batch, so that names never arrive without

@@ -1,4 +1,4 @@
-//! Passed: stands for entries that a session created and removed again in a delegated directory without sending them.
+//! Elided: stands for entries that a session created and removed again in a delegated directory without sending them.
 //! It updates the directory as those operations would have.
 
 use dfs_proto::msg::meta::OpReply;

@@ -1,4 +1,4 @@
-//! NoteReads: updates the atime of files, some time after they were read.
+//! RecordReads: updates the atime of files, some time after they were read.
 
 use dfs_proto::limits::READS_MAX;
 use dfs_proto::msg::meta::{FileRead, OpReply};

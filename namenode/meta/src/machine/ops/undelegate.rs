@@ -1,4 +1,4 @@
-//! Share: a session returns its delegations on directories, and on files that had a journal.
+//! Undelegate: a session returns its delegations on directories, and on files that had a journal.
 
 use dfs_proto::ErrorKind;
 use dfs_proto::InodeId;
