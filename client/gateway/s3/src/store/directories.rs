@@ -173,7 +173,7 @@ impl Store {
         }
     }
 
-    /// Like [`Place::directory_for_file`], but accepts a directory at the place that [`Store::make_space`] would remove.
+    /// Like [`Place::directory_for_file`], but accepts a directory at the place that [`Store::make_room`] would remove.
     pub async fn directory_for_upload(&self, caller: &Caller, place: &Place, name: &Name) -> error::Result<InodeId> {
         if !place.is_directory() {
             return place.directory_for_file();

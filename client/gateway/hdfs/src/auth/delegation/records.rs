@@ -45,6 +45,7 @@ pub async fn set_expiry(dfs: &Dfs, record: InodeId, expiry_ms: u64) -> Result<bo
     Ok(unless_raced(dfs.setattr(&Caller::ROOT, record, set, None).await)?.is_some())
 }
 
+/// Bypasses the trash, from which a cancelled token could return.
 pub async fn remove(dfs: &Dfs, identifier: &[u8]) -> Result<()> {
     let Some(dir) = private(dfs, DIRECTORY).await? else { return Ok(()) };
     unlink(dfs, dir, &Name::new(name(identifier))?).await
@@ -74,7 +75,6 @@ async fn sweep(dfs: &Dfs) -> Result<()> {
     Ok(())
 }
 
-/// Bypasses the trash, from which a cancelled token could return.
 fn name(identifier: &[u8]) -> String {
     hex(digest(&SHA256, identifier).as_ref())
 }
