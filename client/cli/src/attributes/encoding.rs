@@ -1,6 +1,9 @@
 //! Attribute names and values as `getfattr` prints them and `setfattr` reads them.
 
-const BASE64: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
+use base64::engine::general_purpose::{GeneralPurpose, PAD};
+use base64::{Engine, alphabet};
+
+const BASE64: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, PAD.with_decode_allow_trailing_bits(true));
 
 #[derive(clap::ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Encoding {
@@ -49,17 +52,7 @@ pub fn encode(value: &[u8], encoding: Option<Encoding>) -> Vec<u8> {
         Encoding::Hex => {
             b"0x".iter().copied().chain(value.iter().flat_map(|b| format!("{b:02x}").into_bytes())).collect()
         }
-        Encoding::Base64 => {
-            let mut encoded = b"0s".to_vec();
-            for group in value.chunks(3) {
-                let bits =
-                    (0..3_usize).fold(0_usize, |bits, at| bits << 8 | usize::from(group.get(at).copied().unwrap_or(0)));
-                encoded.extend(
-                    (0..4_usize).map(|at| if at > group.len() { b'=' } else { BASE64[bits >> (18 - 6 * at) & 63] }),
-                );
-            }
-            encoded
-        }
+        Encoding::Base64 => format!("0s{}", BASE64.encode(value)).into_bytes(),
     }
 }
 
@@ -75,19 +68,9 @@ pub fn decode(typed: &[u8]) -> Option<Vec<u8>> {
                 .collect()
         }
         [b'0', b's' | b'S', digits @ ..] => {
-            let mut value = Vec::new();
-            for group in compact(digits).chunks(4) {
-                let used = group.strip_suffix(b"==").or(group.strip_suffix(b"=")).unwrap_or(group);
-                if group.len() < 4 {
-                    return None;
-                }
-                let mut bits = 0_u32;
-                for (at, digit) in used.iter().enumerate() {
-                    bits |= (BASE64.iter().position(|known| known == digit)? as u32) << (18 - 6 * at);
-                }
-                value.extend_from_slice(&bits.to_be_bytes()[1..used.len()]);
-            }
-            Some(value)
+            // Any group of four digits may be padded, not only the last.
+            let groups: Option<Vec<_>> = compact(digits).chunks(4).map(|group| BASE64.decode(group).ok()).collect();
+            Some(groups?.concat())
         }
         [b'"', text @ .., b'"'] | text => Some(unescape(text)),
     }
@@ -105,6 +88,11 @@ mod tests {
                 assert_eq!(decode(&encode(value, encoding)).as_deref(), Some(value), "{encoding:?}");
             }
         }
+    }
+
+    #[test]
+    fn base64_may_have_spaces_inner_padding_and_unused_bits() {
+        assert_eq!(decode(b"0sQR== Q kM="), Some(b"ABC".to_vec()));
     }
 
     #[test]
