@@ -130,12 +130,11 @@ pub mod admin {
     pub use dfs_proto::settings::Setting;
 }
 
-/// The arguments and results of [`Dfs::snapshot_directory`], [`Dfs::changes`] and their related methods.
+/// The arguments and results of [`Dfs::snapshot_directory`], [`TreeChanges`](api::history::feed::tree::TreeChanges) and their related methods.
 pub mod history {
     pub use dfs_proto::SnapshotId;
     #[doc(inline)]
     pub use dfs_proto::msg::history::{Change, ChangeAction, Cursor, Retention, Schedule, Snapshot, TreeEntry};
 
-    pub use crate::api::history::feed::Changes;
     pub use crate::files::reserved::CLONE_IN_PROGRESS;
 }

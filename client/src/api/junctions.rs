@@ -18,7 +18,6 @@ pub use self::paths::Paths;
 pub(super) use self::sources::Sources;
 pub use crate::api::crossing::closed_directory;
 use crate::api::dfs::Dfs;
-use crate::api::paths::shown;
 use crate::cluster::leader::ATTEMPT;
 use crate::deadline::Deadline;
 use crate::error::{Error, Result, all_pages, expect_reply, unexpected_answer};
@@ -154,18 +153,6 @@ impl Dfs {
     /// The time for one attempt at a request that needs a transaction if its tree has a junction.
     pub(super) async fn spanning_attempt(&self, usual: Duration) -> Result<Duration> {
         Ok(if self.has_groups().await? { TRANSACTION } else { usual })
-    }
-
-    /// Fails if a junction lies below the directory. `feature` is the subject of the message.
-    pub(super) async fn require_one_group(&self, caller: &Caller, directory: InodeId, feature: &str) -> Result<()> {
-        let Some(junction) = self.junctions_below(caller, directory).await?.into_iter().next() else { return Ok(()) };
-        let which = junction.path.map_or_else(|| "a directory".into(), |path| format!("`{}`", shown(&path)));
-        let text = format!(
-            "{feature} covers one metadata group, but {which} in this tree is a junction to group {}",
-            junction.id.group()
-        );
-        Err(Error::new(ErrorKind::InvalidArgument, text)
-            .with_hint("use it on each junction, and on directories without one; `dfs junction list` shows them"))
     }
 
     async fn junction_at(&self, caller: &Caller, parent: InodeId, name: &Name) -> Result<Option<JunctionId>> {

@@ -24,7 +24,8 @@ const SNAPSHOT_PAUSE: Duration = Duration::from_secs(2);
 
 const READ: u8 = 4;
 
-/// As [`Changes`](super::Changes), but it continues in the junctions below the directory.
+/// The changes below one directory, including those in its junctions. The changes of one metadata group are in the order
+/// of their commits.
 pub struct TreeChanges {
     dfs: Dfs,
     caller: Caller,
@@ -44,6 +45,10 @@ struct Round {
 
 impl TreeChanges {
     /// Opens the feed at a cursor, or at its present end.
+    ///
+    /// # Errors
+    /// `NotSupported` while the setting `change-feed-hours` is off, and `AccessDenied` if the directory is gone or the caller
+    /// may not list it.
     pub async fn open(dfs: &Dfs, caller: &Caller, directory: InodeId, from: Option<TreeCursor>) -> Result<TreeChanges> {
         let (own, is_new) = (read_page(dfs.at(directory).await?, caller, directory, None).await?.next, from.is_none());
         let cursor = from.unwrap_or(TreeCursor { own, others: Default::default() });
@@ -59,12 +64,16 @@ impl TreeChanges {
         Ok(feed)
     }
 
-    /// The position after the events returned so far. An event's own cursor covers only one group.
+    /// The position after the events returned so far. An event's own cursor covers only one group. The position also
+    /// advances past the changes of other directories, so the reader of an idle directory must keep storing it.
     pub fn cursor(&self) -> &TreeCursor {
         &self.cursor
     }
 
     /// Returns the next event, or `None` at the present end. After an error, the next call continues at the same event.
+    ///
+    /// # Errors
+    /// `Stale` if the cursor has expired, and those of [`TreeChanges::open`].
     pub async fn try_next(&mut self) -> Result<Option<Change>> {
         loop {
             if let Some((group, change)) = self.round.events.pop_front() {

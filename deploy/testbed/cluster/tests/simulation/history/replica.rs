@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
+use dfs_client::api::history::feed::cursor::TreeCursor;
+use dfs_client::api::history::feed::tree::TreeChanges;
 use dfs_client::files::reserved::{S3_RECORD, is_secret_xattr};
-use dfs_client::history::{Change, ChangeAction, Cursor, TreeEntry};
+use dfs_client::history::{Change, ChangeAction, TreeEntry};
 use dfs_client::{Attr, Dfs, FileKind, InodeId, OpenMode, Timestamp, XattrName, XattrValue};
 use dfs_trees::diff::DiffKind;
 use dfs_trees::ranges;
@@ -122,7 +124,7 @@ pub async fn check_diff(dfs: &Dfs, (from, old): (InodeId, &Image), (to, new): (I
 
 /// The namespace according to the change feed.
 pub struct Follower {
-    cursor: Cursor,
+    cursor: TreeCursor,
     /// Each name's inode, and its attributes at the last check unless an event has outdated them.
     names: BTreeMap<String, (InodeId, Option<Attr>)>,
 }
@@ -131,13 +133,13 @@ impl Follower {
     pub async fn start(dfs: &Dfs) -> Result<Follower> {
         let names =
             list(dfs, InodeId::ROOT).await?.into_iter().map(|(path, attr)| (path, (attr.inode, Some(attr)))).collect();
-        Ok(Follower { cursor: dfs.changes(&ROOT, InodeId::ROOT, None).await?.cursor(), names })
+        Ok(Follower { cursor: TreeChanges::open(dfs, &ROOT, InodeId::ROOT, None).await?.cursor().clone(), names })
     }
 
     pub async fn check(&mut self, dfs: &Dfs) -> Result<()> {
         // The walk recalls all delegations, so the feed has everything that it finds.
         let actual = Follower::start(dfs).await?;
-        let mut changes = dfs.changes(&ROOT, InodeId::ROOT, Some(self.cursor)).await?;
+        let mut changes = TreeChanges::open(dfs, &ROOT, InodeId::ROOT, Some(self.cursor.clone())).await?;
         while let Some(change) = changes.try_next().await? {
             self.apply(&change).with_context(|| format!("check `feed`: {change:?}"))?;
         }

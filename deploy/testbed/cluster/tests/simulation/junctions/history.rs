@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use dfs_client::admin::{Policy, Setting};
+use dfs_client::api::history::feed::tree::TreeChanges;
 use dfs_client::api::history::protection::{self, ProtectionChange};
 use dfs_client::history::Retention;
 use dfs_client::{Dfs, ErrorKind, InodeId, RenameMode};
@@ -13,6 +14,16 @@ use super::{INSIDE, ROOT, TREE, USER, add, chmod, kind, name, paths, run};
 async fn diff(dfs: &Dfs, before: InodeId, after: InodeId) -> Result<Vec<String>> {
     let all = diff::diff(dfs, &ROOT, before, after).await?;
     Ok(all.iter().map(|it| format!("{:?} {}", it.kind, String::from_utf8_lossy(&it.entry().path))).collect())
+}
+
+/// Whether the feed has an unread event for this path.
+async fn reports(feed: &mut TreeChanges, path: &str) -> Result<bool> {
+    while let Some(change) = feed.try_next().await? {
+        if change.path == path.as_bytes() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 fn names_junction<T>(result: dfs_client::Result<T>) -> bool {
@@ -107,11 +118,10 @@ fn a_closed_directory_above_a_junction_hides_its_snapshots() {
 }
 
 #[test]
-fn a_mirror_and_the_feed_of_one_group_work_in_a_junction() {
-    run(async |_, dfs, top, junction| {
+fn a_mirror_and_the_feed_work_in_a_junction() {
+    run(async |_, dfs, _, junction| {
         dfs.set_setting(Setting::ChangeFeedHours, 1).await?;
-        ensure!(names_junction(dfs.changes(&ROOT, top, None).await));
-        let mut feed = dfs.changes(&ROOT, junction, None).await?;
+        let mut feed = TreeChanges::open(dfs, &ROOT, junction, None).await?;
         dfs.mkdir_all(&ROOT, "/top/j/new", 0o755).await?;
         ensure!(feed.try_next().await?.is_some_and(|change| change.path == b"new"));
 
@@ -130,13 +140,13 @@ fn a_mirror_and_the_feed_of_one_group_work_in_a_junction() {
         }
 
         Site::open(dfs, b"/copy").await?.promote().await?;
-        let mut feed = dfs.changes(&ROOT, copy, None).await?;
+        let mut feed = TreeChanges::open(dfs, &ROOT, copy, None).await?;
         add(dfs, copy, "added").await?;
-        ensure!(names_junction(feed.try_next().await));
+        ensure!(reports(&mut feed, "added").await?);
         dfs.rmdir(&ROOT, copy, &name("added")).await?;
-        let mut feed = dfs.changes(&ROOT, copy, None).await?;
+        let mut feed = TreeChanges::open(dfs, &ROOT, copy, None).await?;
         dfs.rename(&ROOT, InodeId::ROOT, &name("top"), copy, &name("moved"), RenameMode::NoReplace).await?;
-        ensure!(names_junction(feed.try_next().await));
+        ensure!(reports(&mut feed, "moved/j").await?);
         Ok(())
     });
 }
