@@ -151,6 +151,21 @@ impl From<BadXattr> for Error {
     }
 }
 
+/// Turns the errors that a caller expects into `None`.
+pub trait Tolerate<T> {
+    /// Returns `None` for an error of one of these kinds, and passes any other error on.
+    fn tolerate(self, kinds: &[ErrorKind]) -> Result<Option<T>>;
+}
+
+impl<T> Tolerate<T> for Result<T> {
+    fn tolerate(self, kinds: &[ErrorKind]) -> Result<Option<T>> {
+        match self {
+            Err(error) if kinds.contains(&error.kind) => Ok(None),
+            result => result.map(Some),
+        }
+    }
+}
+
 /// The namenode's reply has the wrong type for the request `to`.
 pub fn unexpected_answer(to: &str) -> Error {
     Error::new(ErrorKind::Malformed, format!("the namenode sent an unexpected reply to {to}"))

@@ -111,7 +111,7 @@ pub use dfs_rpc::{Fabric, Host, Network, RpcError, TlsFiles};
 pub use engine::kernel_cache::{Invalidator, Mark};
 pub use engine::locks::reclaim::LockOwners;
 pub use engine::loss::MountInfo;
-pub use error::{Error, Result, errno};
+pub use error::{Error, Result, Tolerate, errno};
 pub use mode::{Fallocate, OpenMode};
 
 /// The arguments and results of the administrative methods of [`Dfs`].

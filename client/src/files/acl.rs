@@ -7,7 +7,7 @@ use dfs_proto::{Attr, Caller, ErrorKind, XattrName, XattrValue};
 
 use super::keep::Access;
 use crate::api::dfs::Dfs;
-use crate::error::Result;
+use crate::error::{Result, Tolerate};
 
 /// Whether the extended attribute with this name is an ACL.
 pub fn is_acl(name: &[u8]) -> bool {
@@ -20,10 +20,7 @@ async fn stored(dfs: &Dfs, caller: &Caller, attr: &Attr, name: &[u8]) -> Result<
     if !attr.xattrs.contains(name.kind()) {
         return Ok(None);
     }
-    match dfs.get_xattr(caller, attr.inode, &name).await {
-        Err(error) if error.kind == ErrorKind::NoAttribute => Ok(None),
-        value => value.map(Some),
-    }
+    dfs.get_xattr(caller, attr.inode, &name).await.tolerate(&[ErrorKind::NoAttribute])
 }
 
 impl Access {

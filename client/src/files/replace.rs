@@ -14,7 +14,7 @@ use super::keep::{self, Access, Model, Powers, Step};
 use crate::api::dfs::Dfs;
 use crate::api::file::File;
 use crate::api::publish::publish_qualified;
-use crate::error::{Error, Result, expect_reply};
+use crate::error::{Error, Result, Tolerate, expect_reply};
 
 /// How often a replacement starts again because another client has changed the old file.
 pub const RACES_MAX: usize = 32;
@@ -221,10 +221,8 @@ async fn surviving(dfs: &Dfs, caller: &Caller, attr: &Attr) -> Result<BTreeMap<X
         let mut names = dfs.list_xattrs(caller, attr.inode).await?;
         names.retain(|name| keep::survives_replacement(name.as_bytes()));
         for name in names {
-            match dfs.get_xattr(caller, attr.inode, &name).await {
-                Err(error) if matches!(error.kind, ErrorKind::AccessDenied | ErrorKind::NoAttribute) => {}
-                value => _ = all.insert(name, value?),
-            }
+            let value = dfs.get_xattr(caller, attr.inode, &name).await;
+            all.extend(value.tolerate(&[ErrorKind::AccessDenied, ErrorKind::NoAttribute])?.map(|value| (name, value)));
         }
     }
     Ok(all)

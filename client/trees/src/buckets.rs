@@ -14,7 +14,7 @@ use dfs_client::files::reserved::{
     Purpose, S3_ACL, S3_ARRIVAL, S3_LIFECYCLE, S3_MIRRORED, S3_RECORD, S3_VERSION, S3_VERSIONING, is_bucket_xattr,
     is_secret_xattr,
 };
-use dfs_client::{Dfs, Result};
+use dfs_client::{Dfs, Result, Tolerate};
 use dfs_proto::limits::RESOLVE_NAMES_MAX;
 use dfs_proto::msg::history::{TreeEntry, present};
 use dfs_proto::{
@@ -23,7 +23,7 @@ use dfs_proto::{
 use parking_lot::Mutex;
 
 use crate::diff::xattrs_where;
-use crate::walk::{Tolerate, split_names};
+use crate::walk::split_names;
 
 /// The cache of directories starts again at this size.
 const CACHED_MAX: usize = 32_768;

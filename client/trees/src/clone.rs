@@ -1,13 +1,12 @@
 //! Makes a writable copy of a tree that shares its data.
 
 use dfs_client::files::reserved::{CLONE_IN_PROGRESS, Purpose};
-use dfs_client::{Dfs, Error, RemoveOptions, Result};
+use dfs_client::{Dfs, Error, RemoveOptions, Result, Tolerate};
 use dfs_proto::msg::meta::RenameMode;
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name};
 
 use super::exclusion::Exclusion;
 use super::restore::{Restore, Restored};
-use crate::walk::Tolerate;
 
 /// A clone locks a byte of the destination's directory from here on. That is beyond what `fcntl` can name, and beyond the
 /// tokens of the command line's copies.

@@ -5,7 +5,7 @@ use dfs_client::boxed::Boxed;
 use dfs_client::files::entries::Entries;
 use dfs_client::files::keep::Access;
 use dfs_client::files::reserved::{Purpose, is_secret_xattr};
-use dfs_client::{Dfs, Error, Result};
+use dfs_client::{Dfs, Error, Result, Tolerate};
 use dfs_proto::msg::history::{TreeEntry, listing_of, present};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, XattrName};
 
@@ -15,7 +15,7 @@ use crate::buckets::grants::restored_access;
 use crate::buckets::{comparable_xattrs, lacks_versioning};
 use crate::parts;
 use crate::ranges::is_same_content;
-use crate::walk::{Tolerate, left_out, path_below, shown};
+use crate::walk::{left_out, path_below, shown};
 
 /// What happened to a name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

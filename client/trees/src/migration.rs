@@ -19,12 +19,11 @@ use tokio::time::{Instant, sleep};
 pub use self::plan::Plan;
 use dfs_client::api::junctions::{self, is_junction};
 use dfs_client::error::{expect_reply, unexpected_answer};
-use dfs_client::{Dfs, Error, Result};
+use dfs_client::{Dfs, Error, Result, Tolerate};
 
 use self::stage::Stage;
 use super::mirror::migrated::{Copier, Suspects};
 use super::versions::names_of;
-use crate::walk::Tolerate;
 
 /// Only root can read every file and set every owner.
 static ROOT: Caller = Caller::ROOT;

@@ -10,7 +10,7 @@ use dfs_client::api::history::{flush_for, protection};
 use dfs_client::api::{groups, junctions};
 use dfs_client::files::replace::rename_over;
 use dfs_client::files::reserved::{Purpose, S3_TIME, is_secret_xattr};
-use dfs_client::{Dfs, Error, MakeOptions, RemoveOptions, Result};
+use dfs_client::{Dfs, Error, MakeOptions, RemoveOptions, Result, Tolerate};
 use dfs_proto::attr::mode_bits::STICKY;
 use dfs_proto::msg::history::TreeEntry;
 use dfs_proto::msg::meta::{NewNode, RenameMode};
@@ -21,7 +21,7 @@ use super::parallel::for_each;
 use super::restore::Restore;
 use crate::clone::{lock_destination, remove_temporary};
 use crate::diff::{load_sides, xattrs_where};
-use crate::walk::{Tolerate, shown};
+use crate::walk::shown;
 
 /// Removals in flight, which share the leader's log entries.
 const PARALLEL: usize = 32;

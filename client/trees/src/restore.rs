@@ -20,7 +20,7 @@ use dfs_client::api::announced::announced;
 use dfs_client::api::history::flush_for;
 use dfs_client::boxed::Boxed;
 use dfs_client::files::reserved::{Purpose, Reserved};
-use dfs_client::{Dfs, Error, Result};
+use dfs_client::{Dfs, Error, Result, Tolerate};
 use dfs_proto::msg::history::{Snapshot, TreeEntry, listing_of, present};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, XattrKinds};
 
@@ -36,7 +36,7 @@ use super::versions::names_of;
 use crate::buckets::grants::end_later_acl;
 use crate::diff::{self, load_below, load_sides};
 use crate::versions::{descend, find_in};
-use crate::walk::{Tolerate, shown};
+use crate::walk::shown;
 
 /// The names of the snapshots that a restore takes begin with this.
 pub const BEFORE_RESTORE: &str = "before-restore-";

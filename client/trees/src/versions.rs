@@ -2,12 +2,12 @@
 
 use dfs_client::api::junctions::Paths;
 use dfs_client::api::paths::components;
-use dfs_client::{Dfs, Error, Result};
+use dfs_client::{Dfs, Error, Result, Tolerate};
 use dfs_proto::msg::history::Snapshot;
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
 
 use crate::ranges::is_same_content;
-use crate::walk::{Tolerate, shown};
+use crate::walk::shown;
 
 /// One content that a path has had.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -3,7 +3,7 @@
 use dfs_client::files::reserved::{Purpose, Reserved};
 use dfs_client::{Dfs, Result};
 use dfs_proto::msg::history::TreeEntry;
-use dfs_proto::{Caller, ErrorKind, InodeId, Name};
+use dfs_proto::{Caller, InodeId, Name};
 
 use crate::pairing::OUTSIDE;
 
@@ -42,20 +42,6 @@ pub(crate) fn path_below(above: &[u8], name: &Name) -> Vec<u8> {
 /// The names of a relative path.
 pub(crate) fn split_names(path: &[u8]) -> Result<Vec<Name>> {
     path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).map(|name| Ok(Name::new(name)?)).collect()
-}
-
-/// Turns the errors that a caller expects into `None`.
-pub(crate) trait Tolerate<T> {
-    fn tolerate(self, kinds: &[ErrorKind]) -> Result<Option<T>>;
-}
-
-impl<T> Tolerate<T> for Result<T> {
-    fn tolerate(self, kinds: &[ErrorKind]) -> Result<Option<T>> {
-        match self {
-            Err(error) if kinds.contains(&error.kind) => Ok(None),
-            result => result.map(Some),
-        }
-    }
 }
 
 /// A path for an error message.

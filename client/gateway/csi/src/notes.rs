@@ -1,6 +1,6 @@
 //! The extended attributes of a volume's outer directory.
 
-use dfs_client::{Caller, Dfs, ErrorKind, InodeId, XattrMode, XattrName, XattrValue};
+use dfs_client::{Caller, Dfs, ErrorKind, InodeId, Tolerate, XattrMode, XattrName, XattrValue};
 
 use crate::status::{Result, of_cluster};
 
@@ -12,10 +12,9 @@ pub const DELETED: &str = "trusted.csi.deleted";
 pub const NO_TRASH: &str = dfs_client::NO_TRASH_XATTR;
 
 pub async fn read(dfs: &Dfs, outer: InodeId, name: &'static str) -> Result<Option<String>> {
-    match dfs.get_xattr(&Caller::ROOT, outer, &XattrName::new(name).expect("the name is valid")).await {
-        Err(error) if error.kind == ErrorKind::NoAttribute => Ok(None),
-        value => Ok(Some(String::from_utf8_lossy(value.map_err(of_cluster)?.as_bytes()).into_owned())),
-    }
+    let value = dfs.get_xattr(&Caller::ROOT, outer, &XattrName::new(name).expect("the name is valid")).await;
+    let value = value.tolerate(&[ErrorKind::NoAttribute]).map_err(of_cluster)?;
+    Ok(value.map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned()))
 }
 
 pub async fn write(dfs: &Dfs, outer: InodeId, name: &'static str, text: String) -> Result {
@@ -25,8 +24,6 @@ pub async fn write(dfs: &Dfs, outer: InodeId, name: &'static str, text: String) 
 }
 
 pub async fn remove(dfs: &Dfs, outer: InodeId, name: &'static str) -> Result {
-    match dfs.remove_xattr(&Caller::ROOT, outer, &XattrName::new(name).expect("the name is valid")).await {
-        Err(error) if error.kind == ErrorKind::NoAttribute => Ok(()),
-        removed => removed.map(drop).map_err(of_cluster),
-    }
+    let removed = dfs.remove_xattr(&Caller::ROOT, outer, &XattrName::new(name).expect("the name is valid")).await;
+    removed.tolerate(&[ErrorKind::NoAttribute]).map(drop).map_err(of_cluster)
 }

@@ -1,6 +1,6 @@
 //! HDFS's checksums. The gateway computes them from data that the client library has verified, and stores none.
 
-use dfs_client::{Caller, Dfs, ErrorKind, File, InodeId, XattrMode, XattrName, XattrValue};
+use dfs_client::{Caller, Dfs, ErrorKind, File, InodeId, Tolerate, XattrMode, XattrName, XattrValue};
 use md5::{Digest, Md5};
 
 use crate::exception::Result;
@@ -77,10 +77,8 @@ impl Scheme {
     }
 
     pub async fn recorded(dfs: &Dfs, inode: InodeId) -> dfs_client::Result<Scheme> {
-        let value = match dfs.get_xattr(&Caller::ROOT, inode, &XattrName::new(SCHEME_XATTR)?).await {
-            Err(error) if error.kind == ErrorKind::NoAttribute => return Ok(Scheme::DEFAULT),
-            value => value?,
-        };
+        let value = dfs.get_xattr(&Caller::ROOT, inode, &XattrName::new(SCHEME_XATTR)?).await;
+        let Some(value) = value.tolerate(&[ErrorKind::NoAttribute])? else { return Ok(Scheme::DEFAULT) };
         let scheme = match value.as_bytes().as_chunks::<4>() {
             ([kind, chunk_bytes], []) => Scheme::new(u32::from_be_bytes(*kind), u32::from_be_bytes(*chunk_bytes)),
             _ => None,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use dfs_client::{
     Caller, DISABLED_S3_KEY_PREFIX as DISABLED, Dfs, Error, ErrorKind, InodeId, Result, S3_KEY_PREFIX as ENABLED,
-    XattrMode, XattrName,
+    Tolerate, XattrMode, XattrName,
 };
 use rand::RngExt;
 use rand::distr::{Alphanumeric, SampleString};
@@ -69,11 +69,8 @@ async fn read(dfs: &Dfs, prefix: &str, id: &str) -> Result<Option<AccessKey>> {
 async fn read_stored(dfs: &Dfs, prefix: &str, id: &str) -> Result<Option<Stored>> {
     let Ok(name) = xattr(prefix, id) else { return Ok(None) };
     let damaged = |_| Error::new(ErrorKind::Malformed, format!("the attribute {name} of / is not an access key"));
-    match dfs.get_xattr(&Caller::ROOT, InodeId::ROOT, &name).await {
-        Ok(value) => serde_json::from_slice(value.as_bytes()).map(Some).map_err(damaged),
-        Err(error) if error.kind == ErrorKind::NoAttribute => Ok(None),
-        Err(error) => Err(error),
-    }
+    let value = dfs.get_xattr(&Caller::ROOT, InodeId::ROOT, &name).await.tolerate(&[ErrorKind::NoAttribute])?;
+    value.map(|value| serde_json::from_slice(value.as_bytes())).transpose().map_err(damaged)
 }
 
 /// All keys that gateways accept, oldest first.
@@ -100,10 +97,8 @@ pub async fn remove(dfs: &Dfs, id: &str) -> Result<()> {
 
 /// Returns whether the attribute existed.
 async fn discard(dfs: &Dfs, prefix: &str, id: &str) -> Result<bool> {
-    match dfs.remove_xattr(&Caller::ROOT, InodeId::ROOT, &xattr(prefix, id)?).await {
-        Err(error) if error.kind == ErrorKind::NoAttribute => Ok(false),
-        removed => removed.map(|_| true),
-    }
+    let removed = dfs.remove_xattr(&Caller::ROOT, InodeId::ROOT, &xattr(prefix, id)?).await;
+    Ok(removed.tolerate(&[ErrorKind::NoAttribute])?.is_some())
 }
 
 /// The keys that the restore of a backup has disabled, oldest first.

@@ -3,7 +3,9 @@
 
 use std::sync::Arc;
 
-use dfs_client::{Attr, Caller, ErrorKind, InodeId, XattrKinds, XattrMode, XattrName, XattrValue, ended_rights};
+use dfs_client::{
+    Attr, Caller, ErrorKind, InodeId, Tolerate, XattrKinds, XattrMode, XattrName, XattrValue, ended_rights,
+};
 use s3s::dto::{CORSConfiguration, CORSRule, PublicAccessBlockConfiguration};
 
 use crate::access::Audience;
@@ -90,10 +92,7 @@ impl Store {
         if !attr.xattrs.contains(name.kind()) {
             return Ok(None);
         }
-        match self.dfs.get_xattr(&Caller::ROOT, attr.inode, name).await {
-            Err(error) if error.kind == ErrorKind::NoAttribute => Ok(None),
-            value => value.map(Some),
-        }
+        self.dfs.get_xattr(&Caller::ROOT, attr.inode, name).await.tolerate(&[ErrorKind::NoAttribute])
     }
 
     pub async fn setting(&self, attr: &Attr, kind: Kind) -> Result<Option<Vec<u8>>> {
@@ -108,10 +107,7 @@ impl Store {
             None => self.dfs.remove_xattr(&Caller::ROOT, inode, &kind.xattr()).await,
         };
         self.settings.forget(bucket);
-        match changed {
-            Err(error) if error.kind != ErrorKind::NoAttribute => Err(error.into()),
-            _ => Ok(()),
-        }
+        Ok(changed.tolerate(&[ErrorKind::NoAttribute]).map(drop)?)
     }
 
     /// The settings as of at most a second ago, or `None` if the bucket does not exist.

@@ -13,7 +13,7 @@ use crate::api::announced::announced;
 use crate::api::dfs::Dfs;
 use crate::api::history::protection;
 use crate::api::trees::RemoveOptions;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, Tolerate};
 use crate::files::entries::Entries;
 use crate::files::reserved::{HDFS_SNAPSHOTTABLE_MARK, Purpose};
 
@@ -98,13 +98,10 @@ impl Dfs {
             }
         }
         for directory in directories {
-            match self.get_xattr(&Caller::ROOT, directory, &XattrName::new(HDFS_SNAPSHOTTABLE_MARK)?).await {
-                Err(error) if matches!(error.kind, ErrorKind::NoAttribute | ErrorKind::Stale) => {}
-                Err(error) => return Err(error),
-                Ok(_) => {
-                    let text = "a snapshottable directory in the tree has snapshots; remove them first";
-                    return Err(Error::new(ErrorKind::NotEmpty, text));
-                }
+            let mark = self.get_xattr(&Caller::ROOT, directory, &XattrName::new(HDFS_SNAPSHOTTABLE_MARK)?).await;
+            if mark.tolerate(&[ErrorKind::NoAttribute, ErrorKind::Stale])?.is_some() {
+                let text = "a snapshottable directory in the tree has snapshots; remove them first";
+                return Err(Error::new(ErrorKind::NotEmpty, text));
             }
         }
         Ok(())
@@ -119,7 +116,7 @@ impl Dfs {
                     // The trash keeps a listed file at any age, as it does in a removed tree.
                     false => self.unlink(caller, directory, &entry.name).await.map(drop),
                 };
-                removed.or_else(|error| if error.kind == ErrorKind::NotFound { Ok(()) } else { Err(error) })
+                removed.tolerate(&[ErrorKind::NotFound]).map(drop)
             });
             removals.await?;
         }

@@ -6,14 +6,12 @@
 use dfs_client::files::grants::limited;
 use dfs_client::files::keep::Access;
 use dfs_client::files::reserved::S3_ACL;
-use dfs_client::{Dfs, Result};
+use dfs_client::{Dfs, Result, Tolerate};
 use dfs_meta::state::acl::guest::S3_GUEST_ID;
 use dfs_proto::msg::history::present;
 use dfs_proto::msg::meta::Op;
 use dfs_proto::msg::qualifier::Qualifier;
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, XattrKinds, XattrName};
-
-use crate::walk::Tolerate;
 
 /// The permissions that a restore gives the existing directory `have` in place of those of `want`. `None` unless it
 /// is a bucket that has had grants.

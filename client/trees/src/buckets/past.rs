@@ -1,15 +1,14 @@
 //! Carries what the leader records about S3 versions: their times, and the protections that have ended. Each cluster also
 //! writes these attributes by itself, so comparisons ignore them.
 
-use dfs_client::Result;
 use dfs_client::api::history::protection::VersionStamp;
 use dfs_client::files::reserved::{S3_EXPIRED, S3_HISTORY, S3_RELEASED, S3_TIME};
+use dfs_client::{Result, Tolerate};
 use dfs_proto::msg::history::TreeEntry;
 use dfs_proto::{ErrorKind, FileKind, InodeId, XattrMode, XattrName};
 
 use super::{Carrier, is};
 use crate::diff::xattrs_where;
-use crate::walk::Tolerate;
 
 pub(crate) fn is_recorded(name: &XattrName) -> bool {
     [S3_EXPIRED, S3_RELEASED, S3_TIME].iter().any(|text| is(name, text))

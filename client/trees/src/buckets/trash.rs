@@ -6,7 +6,7 @@ use std::collections::{HashMap, HashSet};
 use dfs_client::api::history::protection::VersionStamp;
 use dfs_client::files::reserved::{Purpose, S3_HISTORY, S3_TIME, S3_VERSION};
 use dfs_client::files::version_names;
-use dfs_client::{Dfs, Result};
+use dfs_client::{Dfs, Result, Tolerate};
 use dfs_proto::msg::history::TreeEntry;
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, Timestamp, XattrMode, XattrName};
 use parking_lot::Mutex;
@@ -15,7 +15,6 @@ use super::{Carrier, binding, is};
 use crate::diff::xattrs_where;
 use crate::parallel::for_each;
 use crate::versions::{descend, names_of};
-use crate::walk::Tolerate;
 
 const PARALLEL: usize = 32;
 static ROOT: Caller = Caller::ROOT;

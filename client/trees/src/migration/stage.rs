@@ -2,14 +2,13 @@
 
 use dfs_client::api::junctions;
 use dfs_client::files::reserved::{MOVE_COPY, MOVE_IN_PROGRESS};
-use dfs_client::{Dfs, Error, MakeOptions, RemoveOptions, Result};
+use dfs_client::{Dfs, Error, MakeOptions, RemoveOptions, Result, Tolerate};
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::NewNode;
 use dfs_proto::{ErrorKind, InodeId, Name, XattrMode, XattrName, XattrValue};
 
 use super::ROOT;
 use crate::exclusion::Exclusion;
-use crate::walk::Tolerate;
 
 /// The junction's name until the switch.
 const COPY: &str = "copy";

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use dfs_client::api::raw::fill;
-use dfs_client::{Dfs, File, MakeOptions, OpenMode, Result};
+use dfs_client::{Dfs, File, MakeOptions, OpenMode, Result, Tolerate};
 use dfs_meta::machine::reserved::{
     MIRROR_CLAIMED as CLAIMED, MIRROR_HOLDER, MIRROR_UNFINISHED as UNFINISHED, is_marked_by_mirror,
 };
@@ -20,7 +20,6 @@ use super::paths::Paths;
 use super::records::written_to;
 use super::transfer::{Transfer, has_same_data};
 use crate::restore::attributes;
-use crate::walk::Tolerate;
 
 /// Where file data comes from.
 pub(super) enum Origin<'a> {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use dfs_client::api::history::protection;
 use dfs_client::files::acl::is_acl;
 use dfs_client::files::reserved::{HDFS_NAMES, MIRROR_NAMES};
-use dfs_client::{Dfs, Error, MakeOptions, Result};
+use dfs_client::{Dfs, Error, MakeOptions, Result, Tolerate};
 use dfs_meta::state::acl::Who;
 use dfs_meta::state::acl::access::PosixAcl;
 use dfs_proto::msg::meta::NewNode;
@@ -18,7 +18,7 @@ use super::paths::entry;
 use super::records::{Record, refusal};
 use super::{Mirror, ROOT};
 use crate::diff::readable_xattrs;
-use crate::walk::{Tolerate, shown};
+use crate::walk::shown;
 
 /// A range lies above this.
 const LOCAL_ID_MAX: u32 = 65535;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::AtomicU64;
 
 use dfs_client::files::reserved::{MOVE_IN_PROGRESS, S3_MIRRORED, S3_UPLOADS, is_bucket_xattr, is_secret_xattr};
-use dfs_client::{Dfs, Error, Result};
+use dfs_client::{Dfs, Error, Result, Tolerate};
 use dfs_meta::machine::domain::redirect::QuotaRedirect;
 use dfs_proto::msg::history::{TreeEntry, present};
 use dfs_proto::{ErrorKind, FileKind, InodeId, SetAttr, SnapshotId, XattrKinds, XattrName};
@@ -16,7 +16,6 @@ use super::{Kind, Mirror, Mode, ROOT, Record, Role, STEPS, Site};
 use crate::diff::xattrs_where;
 use crate::migration::settings;
 use crate::parallel::for_each;
-use crate::walk::Tolerate;
 
 /// The inodes that may be tied to something outside the tree. The leader decides whether they are.
 #[derive(Default)]

@@ -2,12 +2,11 @@
 
 use std::collections::HashMap;
 
-use dfs_client::{Dfs, Result};
+use dfs_client::{Dfs, Result, Tolerate};
 use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name};
 use parking_lot::Mutex;
 
 use super::ROOT;
-use crate::walk::Tolerate;
 
 /// The cache starts again at this size, a few MiB.
 const CACHED_MAX: usize = 32_768;

@@ -5,7 +5,7 @@ use dfs_client::api::junctions::{self, Junction};
 use dfs_client::api::time::ClusterTime;
 use dfs_client::files::entries::Entries;
 use dfs_client::files::reserved::Purpose;
-use dfs_client::{Dfs, Error, Result};
+use dfs_client::{Dfs, Error, Result, Tolerate};
 use dfs_meta::machine::reserved::MIRROR_BYTE;
 use dfs_proto::msg::keys::Users;
 use dfs_proto::{ErrorKind, FileKind, InodeId, Name, XattrMode, XattrName, XattrValue};
@@ -16,7 +16,6 @@ use super::fingerprint::Fingerprint;
 use super::records::{Kind, Pass, RESET_HINT, Record, Records, refusal, written_to};
 use super::retention::known_keep;
 use crate::exclusion::Exclusion;
-use crate::walk::Tolerate;
 
 /// A directory in a cluster.
 pub struct Site {

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use blake3::Hasher;
-use dfs_client::{Dfs, Error, Fallocate, File, OpenMode, Result};
+use dfs_client::{Dfs, Error, Fallocate, File, OpenMode, Result, Tolerate};
 use dfs_proto::ranges::RangeSet;
 use dfs_proto::{Attr, ErrorKind, XattrMode, XattrName, XattrValue};
 use futures::future::try_join_all;
@@ -13,7 +13,6 @@ use tokio::sync::Semaphore;
 use super::ROOT;
 use crate::diff::readable_xattrs;
 use crate::ranges::changed_ranges;
-use crate::walk::Tolerate;
 
 const CHECKPOINT_XATTR: &str = "trusted.dfs-mirror";
 const CHECKPOINT_BYTES: u64 = 32 << 20;

@@ -2,7 +2,7 @@
 //! to the key. A selective undo returns that version to the history before it removes the file.
 
 use dfs_client::files::reserved::Purpose;
-use dfs_client::{Dfs, MakeOptions, Result};
+use dfs_client::{Dfs, MakeOptions, Result, Tolerate};
 use dfs_proto::msg::history::{TreeEntry, present};
 use dfs_proto::msg::meta::NewNode;
 use dfs_proto::{Caller, ErrorKind, InodeId, Name};
@@ -11,7 +11,6 @@ use super::plan::{Action, Step};
 use super::steps::Restorer;
 use crate::buckets::Carrier;
 use crate::pairing::OUTSIDE;
-use crate::walk::Tolerate;
 
 /// Only root can enter a history.
 static ROOT: Caller = Caller::ROOT;

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use dfs_client::error::unexpected_answer;
-use dfs_client::{Dfs, Result};
+use dfs_client::{Dfs, Result, Tolerate};
 use dfs_proto::msg::history::{HistoryReply, HistoryRequest, TreeEntry, UNREADABLE_MAX, present};
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId};
 use parking_lot::Mutex;
@@ -11,7 +11,6 @@ use parking_lot::Mutex;
 use super::steps::PARALLEL;
 use crate::diff::Difference;
 use crate::parallel::for_each;
-use crate::walk::Tolerate;
 
 /// A reason to warn before a restore.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -6,7 +6,7 @@ use dfs_client::api::junctions;
 use dfs_client::api::raw::fill;
 use dfs_client::files::keep::Access;
 use dfs_client::files::reserved::S3_HISTORY;
-use dfs_client::{Dfs, Error, MakeOptions, OpenMode, Result};
+use dfs_client::{Dfs, Error, MakeOptions, OpenMode, Result, Tolerate};
 use dfs_proto::msg::gateway::{Condition, NewFile};
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::history::TreeEntry;
@@ -20,7 +20,7 @@ use crate::buckets::Carrier;
 use crate::buckets::grants::restored_access;
 use crate::pairing::OUTSIDE;
 use crate::parallel::for_each;
-use crate::walk::{Tolerate, shown};
+use crate::walk::shown;
 
 /// Steps in flight, which share the leader's log entries.
 pub(super) const PARALLEL: usize = 32;

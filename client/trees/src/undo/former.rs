@@ -6,13 +6,13 @@ use std::time::Duration;
 use dfs_client::api::history::blame::Blame;
 use dfs_client::api::history::{available_snapshots, translated};
 use dfs_client::api::junctions::Paths;
-use dfs_client::{Dfs, Error, Result};
+use dfs_client::{Dfs, Error, Result, Tolerate};
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::history::{ChangeAction, Snapshot};
 use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name, Timestamp};
 
 use crate::versions::names_of;
-use crate::walk::{Tolerate, shown};
+use crate::walk::shown;
 
 /// The time of a directory's move, its old path and its new one.
 type Move = (Timestamp, Vec<u8>, Vec<u8>);

@@ -2,7 +2,7 @@
 
 use dfs_client::{
     Attr, Caller, Dfs, Error, ErrorKind, FileKind, InodeId, MakeOptions, Name, NamedEntry, NewNode, RemoveOptions,
-    Result,
+    Result, Tolerate,
 };
 
 const PAGE_ENTRIES: u32 = 1000;
@@ -32,11 +32,7 @@ pub async fn next_entries(
 
 /// `None` if there is no such entry, or another gateway has done the work.
 pub fn unless_raced<T>(result: Result<T>) -> Result<Option<T>> {
-    use ErrorKind::{Exists, NotADirectory, NotFound, Stale};
-    match result {
-        Err(error) if matches!(error.kind, Exists | NotADirectory | NotFound | Stale) => Ok(None),
-        result => result.map(Some),
-    }
+    result.tolerate(&[ErrorKind::Exists, ErrorKind::NotADirectory, ErrorKind::NotFound, ErrorKind::Stale])
 }
 
 /// Removes an entry, if it exists, without the trash.

@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use dfs_client::proto::limits::{READDIR_PAGE_MAX, RESOLVE_NAMES_MAX};
 use dfs_client::proto::trash;
 use dfs_client::{
-    Attr, Caller, ErrorKind, FileKind, InodeId, Name, NewNode, XattrKinds, XattrMode, XattrName, XattrValue,
+    Attr, Caller, ErrorKind, FileKind, InodeId, Name, NewNode, Tolerate, XattrKinds, XattrMode, XattrName, XattrValue,
 };
 
 use crate::exception::{At, Class, Exception, Result};
@@ -38,10 +38,8 @@ impl Fs {
         let dir = self.directory(caller, path).await?;
         if !is_allowed {
             self.require_no_snapshots(&dir, path).await?;
-            return match self.dfs.remove_xattr(caller, dir.inode, &marker()).await {
-                Err(error) if error.kind == ErrorKind::NoAttribute => Ok(()),
-                removed => removed.map(drop).at(path),
-            };
+            let removed = self.dfs.remove_xattr(caller, dir.inode, &marker()).await;
+            return removed.tolerate(&[ErrorKind::NoAttribute]).map(drop).at(path);
         }
         if dir.inode == InodeId::ROOT {
             return Err(Class::Snapshot.with("/ cannot be snapshottable; use `dfs snapshot create` and /.snapshots"));
@@ -60,10 +58,8 @@ impl Fs {
         {
             return Ok(false);
         }
-        match Box::pin(self.dfs.get_xattr(&Caller::ROOT, attr.inode, &marker())).await {
-            Err(error) if error.kind == ErrorKind::NoAttribute => Ok(false),
-            value => Ok(unless_raced(value)?.is_some()),
-        }
+        let value = Box::pin(self.dfs.get_xattr(&Caller::ROOT, attr.inode, &marker())).await;
+        Ok(unless_raced(value).tolerate(&[ErrorKind::NoAttribute])?.flatten().is_some())
     }
 
     pub(super) async fn snapshottable(&self, caller: &Caller, path: &Path) -> Result<Attr> {
