@@ -1,10 +1,10 @@
-//! The public methods of `Dfs` and `File`. They check their arguments and call the engine.
+//! The public methods of `Dfs`, `Admin` and `File`. They check their arguments and call the engine.
 //!
 //! This is the top layer: the engine and the layers below it do not import from here.
 
 pub mod activity;
 pub(crate) mod admin;
-pub mod announced;
+mod announced;
 mod backup;
 pub(crate) mod bulk;
 pub mod check;
@@ -14,40 +14,40 @@ pub mod crossing;
 pub mod dfs;
 pub(crate) mod diagnose;
 pub mod disk_cache;
-pub mod fencing;
+mod fencing;
 pub mod file;
-pub mod full_backup;
+mod full_backup;
 pub mod groups;
-pub mod hadoop;
+mod hadoop;
 pub mod history;
 pub mod junctions;
-pub mod kernel_cache;
-pub mod keys;
-pub mod leader;
+mod kernel_cache;
+mod keys;
+mod leader;
 pub mod leases;
-pub mod listing;
+mod listing;
 mod locations;
 pub mod locks;
-pub mod losses;
-pub mod marked;
+mod losses;
+mod marked;
 pub mod moved;
 pub mod namespace;
 pub mod owners;
 pub mod paths;
 mod placement;
 pub mod policy;
-pub mod publish;
+mod publish;
 pub mod rates;
-pub mod raw;
-pub mod reachability;
+mod raw;
+mod reachability;
 pub mod restart;
-pub mod rotation;
+mod rotation;
 pub(crate) mod router;
 pub(crate) mod stream;
 mod stripes;
-pub mod temporary;
+mod temporary;
 pub mod time;
 pub mod tokens;
 pub mod trees;
-pub mod upgrade;
+mod upgrade;
 pub mod urls;

@@ -1,5 +1,6 @@
 //! The client library of dfs, a distributed file system. [`Dfs`] is a connection to a cluster, [`File`] is an open
-//! file, and [`FileStream`] adapts a file to tokio's I/O traits. All methods must be called inside a tokio runtime.
+//! file, and [`FileStream`] adapts a file to tokio's I/O traits. [`Dfs::admin`] returns the methods that manage the
+//! cluster. All methods must be called inside a tokio runtime.
 //!
 //! # Example
 //!
@@ -81,6 +82,7 @@ pub use dfs_meta::machine::scope::screen::is_secret_xattr;
 pub use dfs_meta::state::acl::access::AccessAcl;
 pub use dfs_meta::state::acl::guest::S3_GUEST_ID;
 
+pub use api::admin::Admin;
 pub use api::dfs::Dfs;
 pub use api::file::File;
 pub use api::leases::{Leased, LeasedFile};
@@ -114,7 +116,7 @@ pub use engine::loss::MountInfo;
 pub use error::{Error, Result, Tolerate, errno};
 pub use mode::{Fallocate, OpenMode};
 
-/// The arguments and results of the administrative methods of [`Dfs`].
+/// The arguments and results of the methods of [`Admin`].
 pub mod admin {
     pub use dfs_proto::msg::admin::*;
     pub use dfs_proto::msg::backup::*;

@@ -132,12 +132,12 @@ impl Fs {
 
     /// The result of a sync of `inode`. A lost change of that inode takes precedence.
     pub fn end_sync(&self, inode: InodeId, synced: Result<(), errno::Errno>) -> Result<(), errno::Errno> {
-        dfs_client::api::losses::take_sync_error(&self.dfs, inode)?;
+        self.dfs.take_sync_error(inode)?;
         synced
     }
 
     /// Whether the mount has a running call, an open file, a delegation or a pending change.
     pub fn is_in_use(&self) -> bool {
-        self.admission.is_running() || dfs_client::api::activity::holds_anything(&self.dfs)
+        self.admission.is_running() || self.dfs.holds_anything()
     }
 }

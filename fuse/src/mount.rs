@@ -22,10 +22,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use dfs_client::api::history::declare_mount;
-use dfs_client::api::losses::{abandon_pending, keep_pending, loss_summary, replay_kept, serve_mount, watch_for_kept};
-use dfs_client::api::restart::{Recorded, Sink, record_by_group};
-use dfs_client::api::{activity, groups, rates};
+use dfs_client::api::rates;
+use dfs_client::api::restart::{Recorded, Sink};
 use dfs_client::{Dfs, LockOwners, MountInfo};
 use dfs_proto::msg::keys::Users;
 use dfs_proto::{Attr, Caller, FileKind, InodeId, Timestamp};
@@ -108,10 +106,10 @@ impl Mount {
         };
         let mut mount = Mount::at(site, dfs, options, 0, ledger);
         // Before the replay: a mount that ends during it leaves the folder, and so loses nothing.
-        activity::report_idle(&mount.dfs).await;
+        mount.dfs.report_idle().await;
         if !mount.fs.options.read_only {
-            replay_kept(&mount.dfs, root.crtime).await;
-            watch_for_kept(&mount.dfs, root.crtime);
+            mount.dfs.replay_kept_changes(root.crtime).await;
+            mount.dfs.watch_for_kept_changes(root.crtime);
         }
         let (fs, mountpoint, ended) = (mount.fs.clone(), path.clone(), mount.ended.clone());
         let connect = move |dir: &Path| Connection::mount(fs, dir, ended);
@@ -128,7 +126,7 @@ impl Mount {
         }
         mount.follow_sync_flag();
         let client = mount.dfs.clone();
-        tokio::spawn(async move { groups::refresh(&client).await });
+        tokio::spawn(async move { client.detect_groups().await });
         tracing::info!(mountpoint = %path.display(), device = mount.site.device, "mounted");
         Ok((mount, connection))
     }
@@ -137,7 +135,7 @@ impl Mount {
     pub fn at(site: Site, dfs: Dfs, mut options: MountOptions, generation: u64, ledger: Arc<Ledger>) -> Mount {
         options.squash = options.squash.within(site.users);
         let recorder = ledger.clone();
-        record_by_group(&dfs, move |group| -> Sink {
+        dfs.record_facts(move |group| -> Sink {
             let ledger = recorder.clone();
             Arc::new(move |fact| -> Recorded { Arc::new(ledger.add(Record::Client(group, fact))) })
         });
@@ -146,12 +144,12 @@ impl Mount {
         let fs = Arc::new(Fs::new(dfs.clone(), root, options, lacks_root, deadline, generation, ledger));
         let owners: Arc<dyn LockOwners> = fs.clone();
         let lock_owners = Some(Arc::downgrade(&owners));
-        serve_mount(&dfs, MountInfo { root, mountpoint, recovery: fs.options.recovery_directory.clone(), lock_owners });
+        dfs.serve_mount(MountInfo { root, mountpoint, recovery: fs.options.recovery_directory.clone(), lock_owners });
         let weak = Arc::downgrade(&fs);
-        dfs_client::api::clients::name_lockers(&dfs, move || weak.upgrade().map(|fs| fs.lockers()).unwrap_or_default());
-        declare_mount(&dfs, !fs.options.read_only);
-        activity::track(&dfs);
-        rates::serve(&dfs, rates::FrontEnd::Mount);
+        dfs.name_lockers(move || weak.upgrade().map(|fs| fs.lockers()).unwrap_or_default());
+        dfs.declare_mount(!fs.options.read_only);
+        dfs.track_activity();
+        dfs.declare_front_end(rates::FrontEnd::Mount);
         let mount = Mount { dfs, fs, site, ended: CancellationToken::new(), fuse: None };
         if !mount.site.device.is_empty() {
             mount.follow_sync_flag();
@@ -188,13 +186,13 @@ impl Mount {
         self.fs.admission.close(patience.drain).await;
         let (closed, mut kept) = (timeout(patience.flush, self.dfs.clone().shutdown()).await, None);
         if !matches!(closed, Ok(Ok(()))) {
-            kept = keep_pending(&self.dfs, self.site.created).await;
-            abandon_pending(&self.dfs).await;
+            kept = self.dfs.keep_pending_changes(self.site.created).await;
+            self.dfs.abandon_pending_changes().await;
         }
         let closed = closed
             .map_err(|_| anyhow::anyhow!("cannot reach the namenodes or the datanodes, so the session was not closed"))
             .and_then(|closed| closed.context("written data could not be stored; the log has the details"));
-        let reports = [(EXIT_KEPT, kept), (EXIT_REPORT, loss_summary(&self.dfs))];
+        let reports = [(EXIT_KEPT, kept), (EXIT_REPORT, self.dfs.loss_summary())];
         let reports = reports.into_iter().filter_map(|(start, text)| Some(format!("{start}{}", text?)));
         reports.fold(closed, |closed, report| closed.context(report.clone()).and(Err(anyhow::anyhow!(report))))
     }

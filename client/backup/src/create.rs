@@ -3,9 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
-use dfs_client::api::full_backup::{read_chunk, record_run};
-use dfs_client::api::groups::{handle, handles};
-use dfs_client::api::junctions;
 use dfs_client::api::time::ClusterTime;
 use dfs_client::{Dfs, Error, ErrorKind, Result};
 use dfs_namenode::backup::Stored;
@@ -48,10 +45,10 @@ impl Lock {
             // A failed run has no manifest, but its pieces carry its name.
             let earlier = [self.repository.named(BACKUPS).await?, self.repository.named(METADATA).await?].concat();
             let name = format::new_name(ClusterTime::read(dfs).await?.agreed, &earlier);
-            let groups = handles(dfs).await?;
+            let groups = dfs.group_handles().await?;
             let begun = match groups.len() {
-                1 => vec![dfs.begin_backup(&name, &self.pin_location()).await?],
-                count => junctions::begin_backup(dfs, &name, vec![self.pin_location(); count]).await?,
+                1 => vec![dfs.admin().begin_backup(&name, &self.pin_location()).await?],
+                count => dfs.admin().begin_backup_of_groups(&name, vec![self.pin_location(); count]).await?,
             };
             if begun.iter().any(|part| part.late > 0) && !allow_late {
                 return Err(Error::new(
@@ -74,14 +71,14 @@ impl Lock {
 
     /// Removes the pins of all runs for this repository, unless another process has taken the lock.
     pub async fn unpin(&self, dfs: &Dfs) -> Result<()> {
-        let groups = handles(dfs).await?;
+        let groups = dfs.group_handles().await?;
         join_all(groups.iter().map(|(_, dfs)| self.unpin_group(dfs))).await.into_iter().collect()
     }
 
     async fn unpin_group(&self, dfs: &Dfs) -> Result<()> {
-        for pin in dfs.backups().await?.list.iter().filter(|pin| pin.location == self.pin_location()) {
+        for pin in dfs.admin().backups().await?.list.iter().filter(|pin| pin.location == self.pin_location()) {
             self.confirm().await?;
-            dfs.remove_backup(&pin.name).await?;
+            dfs.admin().remove_backup(&pin.name).await?;
         }
         Ok(())
     }
@@ -113,7 +110,7 @@ impl Lock {
         let (Pinned { mut manifest, groups }, mut runs) = (pinned, Vec::new());
         for group in groups.iter().map(|it| it.group) {
             let (repository, name) = (self.repository.clone(), manifest.name.clone());
-            runs.push(Run { repository, group, dfs: handle(dfs, group).await?, name, read_back });
+            runs.push(Run { repository, group, dfs: dfs.group_handle(group).await?, name, read_back });
         }
         progress.total_bytes.store(manifest.bytes, Ordering::Relaxed);
         let finished = async {
@@ -122,13 +119,13 @@ impl Lock {
             }
             self.commit(&manifest).await?;
             for run in &runs {
-                record_run(&run.dfs, &run.name, manifest.late == 0).await?;
+                run.dfs.admin().record_backup_run(&run.name, manifest.late == 0).await?;
             }
             Result::Ok(())
         }
         .await;
         // Unlike `unpin`, this works while the repository is unreachable.
-        let unpinned = join_all(runs.iter().map(|run| run.dfs.remove_backup(&run.name))).await;
+        let unpinned = join_all(runs.iter().map(|run| run.dfs.admin().remove_backup(&run.name))).await;
         finished.and(unpinned.into_iter().collect::<Result<()>>()).map(|()| manifest)
     }
 
@@ -176,7 +173,7 @@ impl Run {
 
     /// Records this run, and returns the runs whose chunk IDs name the same data as the metadata group's.
     async fn ancestors(&self) -> Result<BTreeSet<String>> {
-        let mut runs = BTreeSet::from_iter(record_run(&self.dfs, &self.name, false).await?);
+        let mut runs = BTreeSet::from_iter(self.dfs.admin().record_backup_run(&self.name, false).await?);
         for (name, key) in self.repository.backups().await?.iter().rev() {
             if runs.contains(name) {
                 match self.repository.read_manifest(key).await {
@@ -216,7 +213,7 @@ impl Run {
                 checked => return checked,
             }
         }
-        let parts = read_chunk(&self.dfs, &self.name, piece.chunk, piece.offset..piece.end()).await?;
+        let parts = self.dfs.admin().read_backup_chunk(&self.name, piece.chunk, piece.offset..piece.end()).await?;
         let dir = format::group_dir(format::group_of(piece.chunk));
         self.checked(self.repository.write_encrypted(&dir, &piece.stem(&self.name), parts).await?).await
     }

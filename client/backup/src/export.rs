@@ -24,7 +24,7 @@ pub struct Exported {
 
 /// Uploads the rows of a backup that has begun, and completes its pin. `dfs` is the group's handle.
 pub async fn store(repository: &Repository, group: GroupId, dfs: &Dfs, begun: BackupManifest) -> Result<Exported> {
-    let version = dfs_client::api::upgrade::state_version(dfs).await?;
+    let version = dfs.admin().state_version().await?;
     let (name, mut export) = (&begun.name, Export::new(&begun, version).map_err(failed)?);
     let (mut parts, mut chunks, mut full) = (Vec::new(), ChunkList::new()?, None);
     let suffix = if group.is_first() { String::new() } else { format!("-g{group}") };
@@ -43,7 +43,7 @@ pub async fn store(repository: &Repository, group: GroupId, dfs: &Dfs, begun: Ba
     let mut next = Some(BackupCursor::default());
     while let Some(from) = next {
         let page;
-        (page, next) = dfs.backup_page(name, &from).await?;
+        (page, next) = dfs.admin().backup_page(name, &from).await?;
         chunks.append(&export.add(&page).map_err(failed)?)?;
         if let Some(part) = export.take(PIECE_BYTES as usize) {
             store(part).await?;
@@ -51,7 +51,7 @@ pub async fn store(repository: &Repository, group: GroupId, dfs: &Dfs, begun: Ba
     }
     let (rest, census) = export.finish().map_err(failed)?;
     store(rest).await?;
-    dfs.finish_backup(name).await?;
+    dfs.admin().finish_backup(name).await?;
     Ok(Exported { group, chunks, full, parts, begun, census })
 }
 

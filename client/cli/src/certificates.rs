@@ -5,7 +5,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use dfs_client::Dfs;
-use dfs_client::api::leader::ask_leader;
 use dfs_proto::msg::calls;
 use dfs_proto::msg::confirmation::ConfirmedKeys;
 use dfs_proto::msg::keys::{KeyInfo, Scope};
@@ -77,7 +76,7 @@ pub fn cutoff_ms<'a>(nodes: impl IntoIterator<Item = &'a Stored>) -> u64 {
 
 /// The keys that the cluster accepts after a restore.
 pub async fn confirmed(dfs: &Dfs) -> Result<ConfirmedKeys> {
-    Ok(ask_leader(dfs, calls::ConfirmedKeys).await?)
+    Ok(dfs.ask_leader(calls::ConfirmedKeys).await?)
 }
 
 fn subdirectories(dir: &Path) -> impl Iterator<Item = (String, PathBuf)> + use<> {
@@ -88,7 +87,7 @@ fn subdirectories(dir: &Path) -> impl Iterator<Item = (String, PathBuf)> + use<>
 
 /// Asks the cluster for its records and revocations, and adds the stored certificates.
 pub async fn holders(dfs: &Dfs, stored: Vec<Stored>) -> Result<Vec<Holder>> {
-    let (records, revoked) = tokio::try_join!(dfs.keys(), dfs.revoked_keys())?;
+    let (records, revoked) = tokio::try_join!(dfs.admin().keys(), dfs.admin().revoked_keys())?;
     Ok(combine(records, stored, &revoked))
 }
 

@@ -17,7 +17,7 @@ const ELECTION_WAIT: Duration = Duration::from_secs(3);
 
 /// The status, or a failure when the deadline of 5 s passes.
 pub async fn ask(dfs: &Dfs) -> Result<Status> {
-    match tokio::time::timeout(DEADLINE, dfs.status_any()).await {
+    match tokio::time::timeout(DEADLINE, dfs.admin().status_any()).await {
         Ok(answer) => answer.map_err(Failure::from),
         Err(_) => Err(Failure::temporary("no namenode responded within 5 s")
             .hint("`dfs doctor` finds stopped nodes and blocked UDP ports")),

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
 use dfs_client::api::groups::group_of;
-use dfs_client::api::keys::mapped_caller;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use tokio_util::sync::CancellationToken;
 
@@ -123,7 +122,7 @@ impl Context {
     async fn connect_as(&self, program: &str, options: Options) -> Result<Remote> {
         let description = format!("{program} on {}, process {}", host_name(), std::process::id());
         let dfs = Dfs::connect(&self.config()?, Options { description, ..options }).await?;
-        let caller = mapped_caller(&dfs, &users::caller()).await?;
+        let caller = dfs.mapped_caller(&users::caller()).await?;
         Ok(Remote::new(dfs, caller))
     }
 

@@ -15,7 +15,7 @@ pub struct DatanodeTrash(Vec<DatanodeActivity>);
 
 impl DatanodeTrash {
     pub async fn ask(dfs: &Dfs) -> DatanodeTrash {
-        DatanodeTrash(dfs.datanode_activity().await.map(|activity| activity.datanodes).unwrap_or_default())
+        DatanodeTrash(dfs.admin().datanode_activity().await.map(|activity| activity.datanodes).unwrap_or_default())
     }
 
     pub fn report(&self, node: NodeId) -> Option<&DatanodeReport> {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use dfs_client::api::groups::{group_of, handles, others};
+use dfs_client::api::groups::group_of;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::msg::groups::GroupId;
 
@@ -35,7 +35,7 @@ pub async fn list(config: &ClusterConfig, options: Options) -> Result<Vec<Cluste
     if !group_of(config).is_first() {
         return Ok(Vec::new());
     }
-    Ok(others(&Dfs::connect(config, options).await?).await?)
+    Ok(Dfs::connect(config, options).await?.other_groups().await?)
 }
 
 /// Bounds a short request to one of several groups, and names the group if it is silent.
@@ -52,7 +52,7 @@ pub async fn promptly<T, E: Into<Failure>>(
 
 /// The groups other than group 0 in which this client's key can reach anything.
 pub async fn further(dfs: &Dfs) -> Result<Vec<(GroupId, Dfs)>> {
-    Ok(handles(dfs).await?.into_iter().skip(1).collect())
+    Ok(dfs.group_handles().await?.into_iter().skip(1).collect())
 }
 
 /// A client of each group, for a command that keeps running. The group of the cluster file is first.
@@ -71,7 +71,7 @@ impl Clients {
         if !group_of(config).is_first() {
             return Ok(());
         }
-        let listed = tokio::time::timeout(LIST_DEADLINE, others(first)).await;
+        let listed = tokio::time::timeout(LIST_DEADLINE, first.other_groups()).await;
         for config in listed.map_err(|_| Failure::temporary("the leader did not list the metadata groups"))?? {
             if self.all.iter().all(|(known, _)| group_of(known) != group_of(&config)) {
                 let dfs = Dfs::connect(&config, Options::default()).await?;

@@ -1,8 +1,7 @@
 //! What commands need to know about junctions: their state, and the paths that users see.
 
-use dfs_client::api::groups::{self, group_of};
+use dfs_client::api::groups::group_of;
 use dfs_client::api::junctions;
-use dfs_client::api::leader::ask_leader;
 use dfs_client::{Dfs, Options};
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::junctions::{JunctionId, JunctionReply, JunctionRequest, Target, TargetState};
@@ -103,7 +102,7 @@ pub async fn attr_or_report(
     tally: &mut Tally,
 ) -> Result<Option<Attr>> {
     let (asked, mut attr) = (remote.attr_of(parent, entry), None);
-    if !junctions::is_junction(&remote.dfs, entry.inode) {
+    if !remote.dfs.is_junction(entry.inode) {
         return asked.await;
     }
     let asked = promptly(GroupId::of_inode(entry.inode), asked).await.map_err(|failure| failure.at(path));
@@ -117,12 +116,12 @@ pub fn unexpected() -> Failure {
 
 /// Whether the tree of this directory continues in another group.
 pub async fn lie_below(dfs: &Dfs, directory: InodeId) -> Result<bool> {
-    Ok(!junctions::below(dfs, &Caller::ROOT, directory).await?.is_empty())
+    Ok(!dfs.list_junctions_below(&Caller::ROOT, directory).await?.is_empty())
 }
 
 /// The junctions to a group that have a name in group 0. This does not ask the group.
 pub async fn named(dfs: &Dfs, group: GroupId) -> Result<Vec<Entry>> {
-    let own = junctions::list(dfs).await?.into_iter().filter(|junction| junction.group == group);
+    let own = dfs.list_junctions().await?.into_iter().filter(|junction| junction.group == group);
     Ok(own
         .filter_map(|it| Some(Entry::named(JunctionId::of_target(it.target)?, it.path, State::Unavailable)))
         .collect())
@@ -132,7 +131,7 @@ pub async fn named(dfs: &Dfs, group: GroupId) -> Result<Vec<Entry>> {
 pub async fn survey(dfs: &Dfs, group: GroupId) -> Result<Vec<Entry>> {
     let once = async || {
         let named = named(dfs, group).await?;
-        let targets = promptly(group, targets(&groups::handle(dfs, group).await?)).await?;
+        let targets = promptly(group, targets(&dfs.group_handle(group).await?)).await?;
         let mut entries = pair(named, targets);
         Box::pin(name_moved(dfs, &mut entries)).await;
         Result::Ok(entries)
@@ -153,7 +152,7 @@ async fn name_moved(dfs: &Dfs, entries: &mut [Entry]) {
     for entry in entries {
         let (State::Detached, Some(top)) = (entry.state, entry.original) else { continue };
         // The old tree may be newer than the backup, and only an administrator can ask for its path.
-        let old = dfs.paths_of(&[top]).await.unwrap_or_default().pop().flatten();
+        let old = dfs.admin().paths_of(&[top]).await.unwrap_or_default().pop().flatten();
         entry.path = old.unwrap_or_else(|| b"/tree".to_vec());
         entry.path.extend_from_slice(format!(".moved-{}", entry.id).as_bytes());
     }
@@ -179,7 +178,7 @@ pub async fn mark_moves(dfs: &Dfs, entries: &mut [Entry]) {
 
 /// The junctions whose group was restored to a time during their move, each with its original tree.
 pub async fn unfinished_copies(dfs: &Dfs, group: GroupId) -> Result<Vec<(Entry, InodeId)>> {
-    let (handle, mut found) = (groups::handle(dfs, group).await?, Vec::new());
+    let (handle, mut found) = (dfs.group_handle(group).await?, Vec::new());
     let all = promptly(group, targets(&handle)).await?;
     for entry in named(dfs, group).await? {
         let top = all.iter().find(|it| it.id == entry.id).and_then(|it| restored::original_of(&it.path));
@@ -195,7 +194,7 @@ pub async fn unfinished_copies(dfs: &Dfs, group: GroupId) -> Result<Vec<(Entry, 
 async fn targets(group: &Dfs) -> Result<Vec<Target>> {
     let (mut all, mut position) = (Vec::new(), Some(JunctionId(0)));
     while let Some(from) = position {
-        match ask_leader(group, JunctionRequest::Targets { from }).await? {
+        match group.ask_leader(JunctionRequest::Targets { from }).await? {
             JunctionReply::Targets { list, next } if next.is_none_or(|next| next > from) => {
                 all.extend(list);
                 position = next;

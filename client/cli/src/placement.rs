@@ -20,7 +20,7 @@ async fn or_nothing<T: Default>(request: impl Future<Output = dfs_client::Result
 }
 
 pub async fn classes(dfs: &Dfs) -> Vec<ClassStatus> {
-    or_nothing(dfs.storage_classes()).await
+    or_nothing(dfs.admin().storage_classes()).await
 }
 
 /// One class in a line of `dfs status`.
@@ -36,7 +36,7 @@ pub struct Labels(BTreeMap<NodeId, Vec<VolumeLabel>>);
 
 impl Labels {
     pub async fn ask(dfs: &Dfs) -> Labels {
-        Labels(or_nothing(dfs.volume_labels()).await)
+        Labels(or_nothing(dfs.admin().volume_labels()).await)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -62,7 +62,7 @@ pub struct Reasons {
 impl Reasons {
     pub async fn ask(dfs: &Dfs, info: &FileInfo, coded: BTreeSet<ChunkId>) -> Reasons {
         let chunks: Vec<ChunkId> = info.chunks.iter().map(|chunk| chunk.chunk).collect();
-        let found = or_nothing(dfs.chunk_placement(&chunks)).await;
+        let found = or_nothing(dfs.admin().chunk_placement(&chunks)).await;
         Reasons { placements: found.into_iter().map(|found| (found.chunk, found)).collect(), coded }
     }
 

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use dfs_client::Dfs;
-use dfs_client::api::junctions::is_junction;
 use dfs_client::api::moved::is_removed;
 use dfs_client::files::entries::Entries;
 pub use dfs_client::files::reserved::Purpose;
@@ -239,7 +238,7 @@ impl Walk<'_> {
                 None => match self.remote.dfs.getattr(&self.remote.caller, entry.inode).await {
                     Ok(attr) => attr,
                     Err(error) if is_removed(&error) => continue,
-                    Err(error) if error.kind.retryable() && is_junction(&self.remote.dfs, entry.inode) => {
+                    Err(error) if error.kind.retryable() && self.remote.dfs.is_junction(entry.inode) => {
                         let failure = Failure::from(error).at(format!("metadata group {group}"));
                         self.silent.insert(group, failure.clone());
                         return Err(failure.at(path));

@@ -45,7 +45,7 @@ impl Remote {
             Box::pin(self.check_word(word)).await?;
         }
         if urls::has_dots(path)
-            && let Some(problem) = Box::pin(urls::ambiguous_dots(&self.dfs, &self.caller, path)).await?
+            && let Some(problem) = Box::pin(self.dfs.ambiguous_path_dots(&self.caller, path)).await?
         {
             return Err(invalid(problem));
         }
@@ -63,7 +63,7 @@ impl Remote {
             Some((_, is_node)) => is_node,
             None => urls::names_node(&self.config, &word).await.map_err(refusal)?,
         };
-        if is_node && let Some(problem) = urls::ambiguous_node(&self.dfs, &self.caller, &word).await? {
+        if is_node && let Some(problem) = self.dfs.ambiguous_url_node(&self.caller, &word).await? {
             return Err(refusal(problem));
         }
         *self.word.lock() = Some((word, is_node));

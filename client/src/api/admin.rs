@@ -1,4 +1,4 @@
-//! Administrative requests to namenodes and datanodes.
+//! [`Admin`], and its basic requests to namenodes and datanodes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -52,13 +52,27 @@ const CHANGE: Duration = Duration::from_secs(25);
 
 const PAUSE: Duration = Duration::from_millis(200);
 
+/// The methods that manage and inspect a cluster. Those without an inode or a chunk address the metadata group whose
+/// namenodes the configuration lists.
+#[derive(Clone, Copy)]
+pub struct Admin<'a> {
+    pub(super) dfs: &'a Dfs,
+}
+
 impl Dfs {
+    /// Returns the handle for administrative methods. The cluster checks the client's key for each request.
+    pub fn admin(&self) -> Admin<'_> {
+        Admin { dfs: self }
+    }
+}
+
+impl<'a> Admin<'a> {
     /// Returns the cluster's status from the leader or, without a leader, from any namenode.
     ///
     /// # Errors
     /// `Unavailable` if no namenode answers within 5 s.
-    pub async fn status_any(&self) -> Result<Status> {
-        let group = &self.client.group;
+    pub async fn status_any(self) -> Result<Status> {
+        let group = &self.dfs.client.group;
         let known = group.targets();
         let (index, status) = self.status_of_known().await?;
         if status.leader.is_none_or(|leader| leader == status.from) {
@@ -73,9 +87,9 @@ impl Dfs {
     }
 
     /// As `status_any`, among the namenodes at their known addresses; with the index of the one that answered.
-    fn status_of_known(&self) -> Boxed<'_, Result<(usize, Status)>> {
+    fn status_of_known(self) -> Boxed<'a, Result<(usize, Status)>> {
         Box::pin(async move {
-            let group = &self.client.group;
+            let group = &self.dfs.client.group;
             let ask = |index| async move { (index, self.status_page(index, StatusCursor::default()).await) };
             let mut answers: FuturesUnordered<_> = group.members().map(ask).collect();
             let mut best = None;
@@ -109,7 +123,7 @@ impl Dfs {
     }
 
     /// Adds the remaining pages to the first one.
-    async fn join_status(&self, index: usize, mut status: Status, mut next: Option<StatusCursor>) -> Result<Status> {
+    async fn join_status(self, index: usize, mut status: Status, mut next: Option<StatusCursor>) -> Result<Status> {
         while let Some(from) = next {
             let (page, after) = self.status_page(index, from).await?;
             if (page.leader, page.term) != (status.leader, status.term) {
@@ -121,24 +135,24 @@ impl Dfs {
         Ok(status)
     }
 
-    async fn status_page(&self, index: usize, from: StatusCursor) -> Result<(Status, Option<StatusCursor>)> {
-        let group = &self.client.group;
+    async fn status_page(self, index: usize, from: StatusCursor) -> Result<(Status, Option<StatusCursor>)> {
+        let group = &self.dfs.client.group;
         let reply = group.ask(index, &AdminRequest::StatusPage { from }, STATUS).await?;
         expect_reply!(reply, AdminReply::StatusPage { status, next } => (*status, next), "StatusPage")
     }
 
     /// Returns the disk space of each namenode that answers within 1 s.
-    pub async fn namenode_disks(&self) -> Vec<NamenodeDisk> {
+    pub async fn namenode_disks(self) -> Vec<NamenodeDisk> {
         let disk = |reply| if let AdminReply::Disk(disk) = reply { Some(disk) } else { None };
-        self.client.group.ask_each(&AdminRequest::Disk, DISK).await.into_iter().filter_map(disk).collect()
+        self.dfs.client.group.ask_each(&AdminRequest::Disk, DISK).await.into_iter().filter_map(disk).collect()
     }
 
     /// Returns the leader, waiting for an election if necessary.
     ///
     /// # Errors
     /// `Unavailable` if there is no leader before the deadline.
-    pub async fn leader(&self) -> Result<NodeAddr> {
-        let deadline = self.client.deadline();
+    pub async fn leader(self) -> Result<NodeAddr> {
+        let deadline = self.dfs.client.deadline();
         loop {
             let leader = match self.status_any().await {
                 Ok(status) if status.leader == Some(status.from) => {
@@ -165,8 +179,8 @@ impl Dfs {
     ///
     /// # Errors
     /// `Unavailable` if no namenode answers within 5 s.
-    pub async fn group_members(&self) -> Result<GroupStatus> {
-        let (group, request) = (&self.client.group, &GroupRequest::Show);
+    pub async fn group_members(self) -> Result<GroupStatus> {
+        let (group, request) = (&self.dfs.client.group, &GroupRequest::Show);
         let ask = |index| async move { (index, group.ask(index, request, STATUS).await) };
         // The leader may be missing from the configuration or have another address: the others know where it is.
         let mut best: Option<GroupStatus> = None;
@@ -196,36 +210,36 @@ impl Dfs {
     }
 
     /// Returns each namenode's own view of the group, leaving out those that do not answer within 1 s.
-    pub async fn each_namenode(&self) -> Vec<GroupStatus> {
+    pub async fn each_namenode(self) -> Vec<GroupStatus> {
         let status = |reply| if let GroupReply::Members(status) = reply { Some(status) } else { None };
-        self.client.group.ask_each(&GroupRequest::Show, LEADER_GRACE).await.into_iter().filter_map(status).collect()
+        self.dfs.client.group.ask_each(&GroupRequest::Show, LEADER_GRACE).await.into_iter().filter_map(status).collect()
     }
 
     /// Changes the namenode group, and waits up to ten minutes for the change to complete.
     ///
     /// # Errors
     /// The leader's reason if it refuses the change.
-    pub async fn change_group(&self, request: GroupRequest) -> Result<GroupReply> {
-        Ok(self.client.group.call(&request, CHANGE, Deadline::after(THOROUGH)).await?)
+    pub async fn change_group(self, request: GroupRequest) -> Result<GroupReply> {
+        Ok(self.dfs.client.group.call(&request, CHANGE, Deadline::after(THOROUGH)).await?)
     }
 
     /// Checks `root` and everything below it in the same metadata group.
     /// Problems are listed in the report; they are not errors. The call
     /// waits for as long as the check makes progress; dropping it stops the check. If `root` is a file, its problems
     /// may have no path in a large cluster.
-    pub async fn fsck(&self, root: InodeId) -> Result<FsckReport> {
-        let reply = self.at(root).await?.admin(AdminRequest::Fsck { root }, THOROUGH).await?;
+    pub async fn fsck(self, root: InodeId) -> Result<FsckReport> {
+        let reply = self.dfs.at(root).await?.admin().ask(AdminRequest::Fsck { root }, THOROUGH).await?;
         expect_reply!(reply, AdminReply::Fsck(report) => report, "Fsck")
     }
 
     /// Returns a file's extents and their replicas. They are read in pages, so the result for a large file that is
     /// being written is not a snapshot.
-    pub async fn file_info(&self, inode: InodeId) -> Result<FileInfo> {
-        let dfs = self.at(inode).await?;
+    pub async fn file_info(self, inode: InodeId) -> Result<FileInfo> {
+        let dfs = self.dfs.at(inode).await?;
         let (mut extents, mut chunks) = (Vec::new(), BTreeMap::new());
         let mut next = Some(0);
         while let Some(from) = next {
-            let reply = dfs.admin(AdminRequest::FileInfoPage { inode, from }, STATUS).await?;
+            let reply = dfs.admin().ask(AdminRequest::FileInfoPage { inode, from }, STATUS).await?;
             let AdminReply::FileInfoPage { info, next: after } = reply else {
                 return Err(unexpected_answer("FileInfoPage"));
             };
@@ -237,8 +251,8 @@ impl Dfs {
     }
 
     /// Makes the leader take a Raft snapshot and purge its log.
-    pub async fn purge_log(&self) -> Result<()> {
-        self.admin(AdminRequest::PurgeLog, THOROUGH).await.map(|_| ())
+    pub async fn purge_log(self) -> Result<()> {
+        self.ask(AdminRequest::PurgeLog, THOROUGH).await.map(|_| ())
     }
 
     /// Changes a datanode's admin state. With `dry_run`, only returns the plan. The call waits while the leader reads
@@ -248,24 +262,24 @@ impl Dfs {
     /// `NotFound` for an unknown datanode, `InvalidArgument` if its current state does not allow the change, and
     /// `NotEmpty` for a removal that would lose data.
     pub async fn change_admin_state(
-        &self,
+        self,
         node: NodeId,
         change: AdminStateChange,
         dry_run: bool,
     ) -> Result<AdminStatePlan> {
-        let reply = self.admin(AdminRequest::ChangeAdminState { node, change, dry_run }, THOROUGH).await?;
+        let reply = self.ask(AdminRequest::ChangeAdminState { node, change, dry_run }, THOROUGH).await?;
         expect_reply!(reply, AdminReply::AdminStatePlan(plan) => *plan, "ChangeAdminState")
     }
 
     /// Starts a verification of every replica on `nodes`, or on all live datanodes if the list is empty.
-    /// [`Dfs::status_any`] shows the progress.
-    pub async fn scrub(&self, nodes: Vec<NodeId>) -> Result<()> {
-        self.admin(AdminRequest::Scrub { nodes }, STATUS).await.map(|_| ())
+    /// [`Admin::status_any`] shows the progress.
+    pub async fn scrub(self, nodes: Vec<NodeId>) -> Result<()> {
+        self.ask(AdminRequest::Scrub { nodes }, STATUS).await.map(|_| ())
     }
 
     /// Lists the clients that have a session.
-    pub async fn clients(&self) -> Result<Vec<ClientStatus>> {
-        let reply = self.admin(AdminRequest::Clients, STATUS).await?;
+    pub async fn clients(self) -> Result<Vec<ClientStatus>> {
+        let reply = self.ask(AdminRequest::Clients, STATUS).await?;
         expect_reply!(reply, AdminReply::Clients(clients) => clients, "Clients")
     }
 
@@ -274,24 +288,24 @@ impl Dfs {
     ///
     /// # Errors
     /// `InvalidArgument` for a member of the namenode group.
-    pub async fn revoke(&self, client: NodeId) -> Result<()> {
-        self.admin(AdminRequest::Revoke { client }, STATUS).await.map(|_| ())
+    pub async fn revoke(self, client: NodeId) -> Result<()> {
+        self.ask(AdminRequest::Revoke { client }, STATUS).await.map(|_| ())
     }
 
-    /// Configures the balancer, which moves chunks from full datanodes to emptier ones. [`Dfs::status_any`] shows the
+    /// Configures the balancer, which moves chunks from full datanodes to emptier ones. [`Admin::status_any`] shows the
     /// progress.
-    pub async fn set_balance(&self, wanted: Balance) -> Result<()> {
-        self.admin(AdminRequest::SetBalance(wanted), STATUS).await.map(|_| ())
+    pub async fn set_balance(self, wanted: Balance) -> Result<()> {
+        self.ask(AdminRequest::SetBalance(wanted), STATUS).await.map(|_| ())
     }
 
     /// Sets whether removed files are kept in the trash, and for how long.
-    pub async fn set_trash(&self, wanted: Trash) -> Result<()> {
-        self.admin(AdminRequest::SetTrash(wanted), STATUS).await.map(|_| ())
+    pub async fn set_trash(self, wanted: Trash) -> Result<()> {
+        self.ask(AdminRequest::SetTrash(wanted), STATUS).await.map(|_| ())
     }
 
     /// Returns every cluster setting with its value.
-    pub async fn settings(&self) -> Result<Vec<(Setting, u64)>> {
-        let reply = self.admin(AdminRequest::Settings, STATUS).await?;
+    pub async fn settings(self) -> Result<Vec<(Setting, u64)>> {
+        let reply = self.ask(AdminRequest::Settings, STATUS).await?;
         expect_reply!(reply, AdminReply::Settings(settings) => settings, "Settings")
     }
 
@@ -299,8 +313,8 @@ impl Dfs {
     ///
     /// # Errors
     /// `InvalidArgument` if the setting cannot have this value.
-    pub async fn set_setting(&self, setting: Setting, value: u64) -> Result<()> {
-        self.admin(AdminRequest::SetSetting { setting, value }, CHANGE).await.map(|_| ())
+    pub async fn set_setting(self, setting: Setting, value: u64) -> Result<()> {
+        self.ask(AdminRequest::SetSetting { setting, value }, CHANGE).await.map(|_| ())
     }
 
     /// Takes a snapshot of the whole tree, after asking all clients to store their pending changes. Returns the number
@@ -308,12 +322,12 @@ impl Dfs {
     ///
     /// # Errors
     /// `Exists` if a snapshot has that name.
-    pub async fn take_snapshot(&self, name: &Name) -> Result<u32> {
+    pub async fn take_snapshot(self, name: &Name) -> Result<u32> {
         let request = AdminRequest::TakeSnapshot { name: name.clone(), mark: rand::random() };
         // A leader that dies meanwhile sends no reply, so retry soon. The next leader recognises the request by its
         // `mark`.
-        let attempt = self.spanning_attempt(SNAPSHOT_ATTEMPT).await?;
-        let reply = self.client.group.call(&request, attempt, Deadline::after(SNAPSHOT)).await?;
+        let attempt = self.dfs.spanning_attempt(SNAPSHOT_ATTEMPT).await?;
+        let reply = self.dfs.client.group.call(&request, attempt, Deadline::after(SNAPSHOT)).await?;
         expect_reply!(reply, AdminReply::SnapshotTaken { late } => late, "TakeSnapshot")
     }
 
@@ -321,9 +335,9 @@ impl Dfs {
     ///
     /// # Errors
     /// `NotFound` if no snapshot has that name.
-    pub async fn remove_snapshot(&self, name: &Name) -> Result<()> {
+    pub async fn remove_snapshot(self, name: &Name) -> Result<()> {
         let was_there = self.snapshots().await?.list.iter().any(|snapshot| snapshot.name == *name);
-        match self.admin(AdminRequest::RemoveSnapshot { name: name.clone() }, STATUS).await {
+        match self.ask(AdminRequest::RemoveSnapshot { name: name.clone() }, STATUS).await {
             // An earlier attempt whose reply was lost may have removed the snapshot.
             Err(error) if error.kind == ErrorKind::NotFound && was_there => Ok(()),
             done => done.map(|_| ()),
@@ -331,8 +345,8 @@ impl Dfs {
     }
 
     /// Lists the snapshots.
-    pub async fn snapshots(&self) -> Result<Snapshots> {
-        let reply = self.admin(AdminRequest::Snapshots, STATUS).await?;
+    pub async fn snapshots(self) -> Result<Snapshots> {
+        let reply = self.ask(AdminRequest::Snapshots, STATUS).await?;
         expect_reply!(reply, AdminReply::Snapshots(snapshots) => snapshots, "Snapshots")
     }
 
@@ -340,9 +354,9 @@ impl Dfs {
     ///
     /// # Errors
     /// `Unavailable` or `Timeout` if the datanode does not answer, or its reason for refusing.
-    pub async fn manage(&self, node: ReplicaAt, request: Manage) -> Result<ManageReply> {
+    pub async fn manage(self, node: ReplicaAt, request: Manage) -> Result<ManageReply> {
         let asked = async {
-            let connection = self.client.datanodes.connect(&node).await?;
+            let connection = self.dfs.client.datanodes.connect(&node).await?;
             call(&connection, &DataRequest::Manage(request), MANAGE).await
         };
         asked.await.map_err(Error::from)
@@ -353,13 +367,13 @@ impl Dfs {
     ///
     /// # Errors
     /// The namenode's reason if it refuses, or the last connection error.
-    pub async fn initialize(&self, members: Vec<Member>, default_replication: u8, min_copies: u8) -> Result<()> {
-        let cluster = self.client.config.cluster;
+    pub async fn initialize(self, members: Vec<Member>, default_replication: u8, min_copies: u8) -> Result<()> {
+        let cluster = self.dfs.client.config.cluster;
         let request =
             MetaRequest::Admin(AdminRequest::Initialize { cluster, members, default_replication, min_copies });
-        let deadline = self.client.deadline();
+        let deadline = self.dfs.client.deadline();
         loop {
-            let error = match self.client.group.ask(0, &request, deadline.cap(STATUS)).await {
+            let error = match self.dfs.client.group.ask(0, &request, deadline.cap(STATUS)).await {
                 Ok(_) => return Ok(()),
                 Err(error) => error,
             };
@@ -370,8 +384,8 @@ impl Dfs {
         }
     }
 
-    pub(super) async fn admin(&self, request: AdminRequest, attempt: Duration) -> Result<AdminReply> {
-        let deadline = Deadline::after(self.client.options.op_deadline.max(attempt));
-        Ok(self.client.group.call(&request, attempt, deadline).await?)
+    pub(super) async fn ask(self, request: AdminRequest, attempt: Duration) -> Result<AdminReply> {
+        let deadline = Deadline::after(self.dfs.client.options.op_deadline.max(attempt));
+        Ok(self.dfs.client.group.call(&request, attempt, deadline).await?)
     }
 }

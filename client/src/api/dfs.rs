@@ -18,7 +18,7 @@ use crate::error::{Error, Result};
 /// A connection to one cluster. Clones are cheap and share the session, caches and write buffer.
 ///
 /// If the cluster has several metadata groups, it shows them as one tree, and opens a session in each at first use.
-/// Administrative methods without an inode or a chunk address the group whose namenodes the configuration lists.
+/// [`Dfs::admin`] returns the methods that manage the cluster.
 #[derive(Clone)]
 pub struct Dfs {
     /// The client of the configuration's metadata group. A method that takes an inode must use [`Dfs::at`].
@@ -27,15 +27,10 @@ pub struct Dfs {
     pub(crate) router: Option<Arc<Router>>,
 }
 
-/// As [`Dfs::ready`], with a deadline even for a `hard` client.
-pub async fn ready_within(dfs: &Dfs, time: Duration) -> Result<()> {
-    dfs.client.session(Deadline::after(time)).await?;
-    dfs.ready().await
-}
-
 impl Dfs {
     /// Loads the certificates and starts the client's background tasks. It does not contact the cluster: the first
-    /// operation that needs a session opens one, so [`Dfs::status_any`] and [`Dfs::initialize`] work without a leader.
+    /// operation that needs a session opens one, so [`Admin::status_any`](crate::Admin::status_any) and
+    /// [`Admin::initialize`](crate::Admin::initialize) work without a leader.
     ///
     /// # Errors
     /// `Forbidden` if the certificates are unusable or belong to another cluster.
@@ -120,6 +115,12 @@ impl Dfs {
         let outcome = self.on_all(shut_down).await;
         self.client.disconnect().await;
         outcome
+    }
+
+    /// As [`Dfs::ready`], with a deadline even for a `hard` client.
+    pub async fn ready_within(&self, time: Duration) -> Result<()> {
+        self.client.session(Deadline::after(time)).await?;
+        self.ready().await
     }
 }
 

@@ -10,7 +10,7 @@ use dfs_proto::msg::groups::GroupId;
 use dfs_proto::{Caller, ChunkId, InodeId, NodeId};
 use futures::future::join_all;
 
-use crate::api::dfs::Dfs;
+use crate::api::admin::Admin;
 use crate::api::junctions::Paths;
 use crate::deadline::Deadline;
 use crate::error::{Error, Result, expect_reply, next_cursor, unexpected_answer};
@@ -20,16 +20,16 @@ const ACTIVITY: Duration = Duration::from_secs(1);
 /// One request may read every chunk row or every name.
 const SCAN: Duration = Duration::from_secs(600);
 
-impl Dfs {
+impl Admin<'_> {
     /// The datanodes' reports from one namenode, without clients and directories. Fails after 1 s.
-    pub async fn datanode_activity(&self) -> Result<Activity> {
+    pub async fn datanode_activity(self) -> Result<Activity> {
         let request = AdminRequest::Activity { detail: false };
-        activity(self.client.group.call(&request, ACTIVITY, Deadline::after(ACTIVITY)).await.map_err(Error::from))
+        activity(self.dfs.client.group.call(&request, ACTIVITY, Deadline::after(ACTIVITY)).await.map_err(Error::from))
     }
 
     /// The counters of each known namenode, or why it did not report them within 1 s.
-    pub async fn activity(&self) -> Vec<(NodeId, Result<Activity>)> {
-        let (group, request) = (&self.client.group, &AdminRequest::Activity { detail: true });
+    pub async fn activity(self) -> Vec<(NodeId, Result<Activity>)> {
+        let (group, request) = (&self.dfs.client.group, &AdminRequest::Activity { detail: true });
         let ask = |index| async move {
             (group.node(index), activity(group.ask(index, request, ACTIVITY).await.map_err(Error::from)))
         };
@@ -38,7 +38,7 @@ impl Dfs {
 
     /// Visits the chunks that have no readable replica outside the datanodes `failed`; if `failed` is empty, outside one
     /// datanode, machine or named rack. They are read in pages, so the result is not a snapshot.
-    pub async fn exposed_chunks(&self, failed: &[NodeId], mut visit: impl FnMut(ExposedChunk)) -> Result<()> {
+    pub async fn exposed_chunks(self, failed: &[NodeId], mut visit: impl FnMut(ExposedChunk)) -> Result<()> {
         let mut next = Some(ChunkId(0));
         while let Some(from) = next {
             let reply = self.diagnose(DiagnoseRequest::Exposed { failed: failed.to_vec(), from }).await?;
@@ -52,14 +52,14 @@ impl Dfs {
     }
 
     /// The files that use these chunks, and whether that is all of them. Stops soon after it has found `enough`.
-    pub async fn files_of_chunks(&self, mut chunks: &[ChunkId], enough: usize) -> Result<(BTreeSet<InodeId>, bool)> {
+    pub async fn files_of_chunks(self, mut chunks: &[ChunkId], enough: usize) -> Result<(BTreeSet<InodeId>, bool)> {
         let (mut files, mut from) = (BTreeSet::new(), InodeId(0));
         while !chunks.is_empty() && files.len() < enough {
             let group = GroupId::of_chunk(chunks[0]);
             let page =
                 &chunks[..chunks.iter().take(CHUNKS_MAX).take_while(|it| GroupId::of_chunk(**it) == group).count()];
-            let reply =
-                self.in_group(group).await?.diagnose(DiagnoseRequest::Files { chunks: page.to_vec(), from }).await?;
+            let admin = self.dfs.in_group(group).await?.admin();
+            let reply = admin.diagnose(DiagnoseRequest::Files { chunks: page.to_vec(), from }).await?;
             let DiagnoseReply::Files { inodes, next } = reply else { return Err(unexpected_answer("Files")) };
             let (done, first) = next.map_or((page.len(), InodeId(0)), |(index, first)| (index as usize, first));
             if done > page.len() || (done, first) <= (0, from) {
@@ -72,19 +72,19 @@ impl Dfs {
     }
 
     /// For each chunk, the path of one file in a snapshot that keeps deleted data in it. Needs an administrator's certificate.
-    pub async fn snapshot_paths_of(&self, chunks: &[ChunkId]) -> Result<Vec<Option<Vec<u8>>>> {
+    pub async fn snapshot_paths_of(self, chunks: &[ChunkId]) -> Result<Vec<Option<Vec<u8>>>> {
         self.paths_by_pages(chunks, GroupId::of_chunk, CHUNKS_MAX, |chunks| DiagnoseRequest::SnapshotPaths { chunks })
             .await
     }
 
     /// One path for each inode; `None` for a file without a name. Needs an administrator's certificate.
-    pub async fn paths_of(&self, inodes: &[InodeId]) -> Result<Vec<Option<Vec<u8>>>> {
+    pub async fn paths_of(self, inodes: &[InodeId]) -> Result<Vec<Option<Vec<u8>>>> {
         for inode in inodes {
-            self.at(*inode).await?;
+            self.dfs.at(*inode).await?;
         }
         self.paths_by_pages(
             inodes,
-            |inode| self.local(inode).group_id(),
+            |inode| self.dfs.local(inode).group_id(),
             INODES_MAX,
             |inodes| DiagnoseRequest::Paths { inodes },
         )
@@ -92,7 +92,7 @@ impl Dfs {
     }
 
     async fn paths_by_pages<T: Copy>(
-        &self,
+        self,
         ids: &[T],
         group_of: impl Fn(T) -> GroupId,
         page_max: usize,
@@ -104,13 +104,13 @@ impl Dfs {
             let page: Vec<_> =
                 ids[paths.len()..].iter().copied().take(page_max).take_while(|id| group_of(*id) == group).collect();
             let asked = page.len();
-            match self.in_group(group).await?.diagnose(request(page)).await? {
+            match self.dfs.in_group(group).await?.admin().diagnose(request(page)).await? {
                 DiagnoseReply::Paths(found) if (1..=asked).contains(&found.len()) => paths.extend(found),
                 _ => return Err(unexpected_answer("Paths")),
             }
         }
-        if ids.iter().any(|id| group_of(*id) != self.group_id()) {
-            let junctions = Paths::load(self, &Caller::ROOT).await?;
+        if ids.iter().any(|id| group_of(*id) != self.dfs.group_id()) {
+            let junctions = Paths::load(self.dfs, &Caller::ROOT).await?;
             for (id, path) in ids.iter().zip(&mut paths) {
                 *path = path.take().and_then(|path| junctions.translate(group_of(*id), &path));
             }
@@ -119,13 +119,13 @@ impl Dfs {
     }
 
     /// The repair that the leader would plan if these datanodes died now. Changes nothing.
-    pub async fn forecast(&self, failed: &[NodeId]) -> Result<Forecast> {
+    pub async fn forecast(self, failed: &[NodeId]) -> Result<Forecast> {
         let reply = self.diagnose(DiagnoseRequest::Forecast { failed: failed.to_vec() }).await?;
         expect_reply!(reply, DiagnoseReply::Forecast(forecast) => forecast, "Forecast")
     }
 
-    async fn diagnose(&self, request: DiagnoseRequest) -> Result<DiagnoseReply> {
-        let reply = self.admin(AdminRequest::Diagnose(request), SCAN).await?;
+    async fn diagnose(self, request: DiagnoseRequest) -> Result<DiagnoseReply> {
+        let reply = self.ask(AdminRequest::Diagnose(request), SCAN).await?;
         expect_reply!(reply, AdminReply::Diagnose(reply) => reply, "Diagnose")
     }
 }

@@ -20,11 +20,14 @@ pub struct Status {
     pub evicted_up_to: SystemTime,
 }
 
-/// Makes the client cache what it reads below `directory`. Only the first call has an effect.
-pub fn enable(dfs: &Dfs, directory: &Path, size_bytes: u64) {
-    let client = &dfs.client;
-    let key = client.key.is_restricted().then(|| client.key.tls.identity().id);
-    client.reads.shared.disk_cache.get_or_init(|| DiskCache::new(directory, size_bytes, client.config.cluster, key));
+impl Dfs {
+    /// Makes the client cache what it reads below `directory`. Only the first call has an effect.
+    pub fn enable_disk_cache(&self, directory: &Path, size_bytes: u64) {
+        let client = &self.client;
+        let key = client.key.is_restricted().then(|| client.key.tls.identity().id);
+        let create = || DiskCache::new(directory, size_bytes, client.config.cluster, key);
+        client.reads.shared.disk_cache.get_or_init(create);
+    }
 }
 
 impl Status {

@@ -14,25 +14,6 @@ use crate::rights::delegations::Kind;
 /// How often `lock_at_risk` looks at the lease.
 const POLL: Duration = Duration::from_millis(50);
 
-/// Makes a change only while `session`, and therefore its locks, lasts. The methods of [`Dfs`] would continue in a new
-/// session. It is for clients without `write_behind`, and fails with `NoLocks` if the session has ended.
-pub async fn qualified_in_session(
-    dfs: &Dfs,
-    session: SessionId,
-    caller: &Caller,
-    op: Op,
-    qualifier: Option<&Qualifier>,
-) -> Result<()> {
-    let dfs = dfs.of_session(session);
-    let current = dfs.current(session)?;
-    let reply = dfs.client.send_mutation(&current, caller, op.clone(), qualifier, dfs.client.deadline()).await;
-    let reply = reply.map_err(|failed| dfs.lock_error(session, failed.error))?;
-    if let (Op::UnlinkIf { parent, .. }, OpReply::Removed { inode }) = (op, reply) {
-        dfs.client.free_quota(parent, inode.as_ref()).await;
-    }
-    Ok(())
-}
-
 impl Dfs {
     /// Takes a lock like [`Dfs::lock`], and returns a fencing token: a number that is higher than every token that the
     /// file's metadata group has granted before.
@@ -77,5 +58,24 @@ impl Dfs {
             () = renew => {}
         }
         lease / 5
+    }
+
+    /// Makes a change only while `session`, and therefore its locks, lasts. Other methods would continue in a new
+    /// session. It is for clients without `write_behind`, and fails with `NoLocks` if the session has ended.
+    pub async fn mutate_in_session(
+        &self,
+        session: SessionId,
+        caller: &Caller,
+        op: Op,
+        qualifier: Option<&Qualifier>,
+    ) -> Result<()> {
+        let dfs = self.of_session(session);
+        let current = dfs.current(session)?;
+        let reply = dfs.client.send_mutation(&current, caller, op.clone(), qualifier, dfs.client.deadline()).await;
+        let reply = reply.map_err(|failed| dfs.lock_error(session, failed.error))?;
+        if let (Op::UnlinkIf { parent, .. }, OpReply::Removed { inode }) = (op, reply) {
+            dfs.client.free_quota(parent, inode.as_ref()).await;
+        }
+        Ok(())
     }
 }

@@ -38,12 +38,6 @@ pub struct File {
     pub(crate) handle: Arc<Handle>,
 }
 
-/// A number that is the same for two opens of a file only if they see the same committed content. The version alone can
-/// repeat after a restore, which also ends the session.
-pub fn content_tag(file: &File) -> u64 {
-    file.attr().version ^ file.handle.client.files.expired_sessions().reverse_bits()
-}
-
 impl File {
     pub(crate) fn new(handle: Handle) -> File {
         File { handle: Arc::new(handle) }
@@ -367,5 +361,11 @@ impl File {
         }
         let message = format!("inode {} is not open for {access}", self.inode());
         Err(Error::new(ErrorKind::InvalidArgument, message))
+    }
+
+    /// A number that is the same for two opens of a file only if they see the same committed content. The version alone can
+    /// repeat after a restore, which also ends the session.
+    pub fn content_tag(&self) -> u64 {
+        self.attr().version ^ self.handle.client.files.expired_sessions().reverse_bits()
     }
 }

@@ -18,7 +18,8 @@ use crate::error::{Result, all_pages, expect_reply, unexpected_answer};
 
 impl Dfs {
     /// Takes a snapshot of a directory, after all mounts have flushed. It keeps only that tree's data, and appears as
-    /// `.snapshots/NAME` in the directory. For [`InodeId::ROOT`] it does the same as [`Dfs::take_snapshot`].
+    /// `.snapshots/NAME` in the directory. For [`InodeId::ROOT`] it does the same as
+    /// [`Admin::take_snapshot`](crate::Admin::take_snapshot).
     ///
     /// # Errors
     /// `Exists` if the name is taken, `NotPermitted` unless the caller owns the directory or has an administrator's key,
@@ -48,9 +49,9 @@ impl Dfs {
             return self.change_snapshots(caller, directory, change).await;
         }
         // That request takes a name, which a later snapshot may have.
-        let list = self.snapshots().await?.list;
+        let list = self.admin().snapshots().await?.list;
         let exists = list.iter().any(|other| other.name == snapshot.name && other.taken == snapshot.taken);
-        if exists { self.remove_snapshot(&snapshot.name).await } else { Ok(()) }
+        if exists { self.admin().remove_snapshot(&snapshot.name).await } else { Ok(()) }
     }
 
     /// Lists the snapshots of one directory, or all that the caller can reach, oldest first.
@@ -132,19 +133,62 @@ impl Dfs {
         };
         all_pages(InodeId::ROOT, "Schedules", page).await
     }
-}
 
-/// All snapshots of the metadata groups that respond, and the error of a silent group.
-pub async fn available_snapshots(dfs: &Dfs) -> Result<(Vec<Snapshot>, Result<()>)> {
-    let (mut all, mut silence) = (dfs.snapshots_in_group(&Caller::ROOT, None).await?, Ok(()));
-    let paths = Paths::load(dfs, &Caller::ROOT).await?;
-    for group in paths.groups() {
-        match dfs.briefly(dfs.in_group(group).await?.leader()).await {
-            Ok(_) => dfs.add_snapshots(&Caller::ROOT, &paths, group, &mut all).await?,
-            Err(error) => silence = Err(error.context(format!("metadata group {group}"))),
+    /// All snapshots of the metadata groups that respond, and the error of a silent group.
+    pub async fn available_snapshots(&self) -> Result<(Vec<Snapshot>, Result<()>)> {
+        let (mut all, mut silence) = (self.snapshots_in_group(&Caller::ROOT, None).await?, Ok(()));
+        let paths = Paths::load(self, &Caller::ROOT).await?;
+        for group in paths.groups() {
+            match self.briefly(self.in_group(group).await?.admin().leader()).await {
+                Ok(_) => self.add_snapshots(&Caller::ROOT, &paths, group, &mut all).await?,
+                Err(error) => silence = Err(error.context(format!("metadata group {group}"))),
+            }
         }
+        Ok((all, silence))
     }
-    Ok((all, silence))
+
+    /// Makes the client declare its sessions as those of a mount, from its next request on.
+    pub fn declare_mount(&self, is_writable: bool) {
+        self.set_up("declaration", move |client| client.become_mount(is_writable));
+    }
+
+    /// Renames a manual snapshot of a directory other than the root. The caller must be allowed to remove it.
+    pub async fn rename_snapshot(&self, caller: &Caller, snapshot: &Snapshot, name: &Name) -> Result<()> {
+        let change = SnapshotChange::Rename { snapshot: snapshot.id, name: name.clone() };
+        self.change_snapshots(caller, snapshot.directory, change).await
+    }
+
+    /// The entries of the trash that were removed from the key's subtree, each with its bin.
+    pub async fn subtree_trash(&self, caller: &Caller) -> Result<Vec<(InodeId, DirEntry)>> {
+        let page = |after| async move {
+            let reply = self.client.history(caller, HistoryRequest::Trash { after }).await?;
+            expect_reply!(reply, HistoryReply::Trash { list, next } => (list, next), "Trash")
+        };
+        all_pages((0, 0), "Trash", page).await
+    }
+
+    /// Makes all mounts flush if a side is in the present tree. Returns the number of those that did not.
+    pub async fn flush_mounts_for(&self, caller: &Caller, before: Option<InodeId>, after: InodeId) -> Result<u32> {
+        let (mut groups, mut late) = (BTreeSet::new(), 0);
+        for side in [before, Some(after)] {
+            let Some(side) = side.filter(|side| side.snapshot().is_none()) else { continue };
+            groups.insert(self.at(side).await?.group_id());
+            match self.junctions_below(caller, side).await {
+                Err(error) if matches!(error.kind, ErrorKind::NotADirectory | ErrorKind::Stale) => {}
+                junctions => groups.extend(junctions?.iter().map(|junction| junction.id.group())),
+            }
+        }
+        for group in groups {
+            late += self.in_group(group).await?.flush_mounts(caller).await?;
+        }
+        Ok(late)
+    }
+
+    /// Makes the mounts of one metadata group flush. Returns the number of those that did not.
+    pub async fn flush_mounts(&self, caller: &Caller) -> Result<u32> {
+        let reply = self.client.history(caller, HistoryRequest::Flush).await?;
+        expect_reply!(reply, HistoryReply::Flushed { late } => late, "Flush")
+    }
 }
 
 /// Leaves out the snapshots of the group's own root, whose number stands for the root of group 0.
@@ -155,47 +199,4 @@ pub async fn translated(paths: &Paths, handle: &Dfs, own: Vec<Snapshot>) -> Resu
         None => Some(Snapshot { path: paths.translate(group, &it.path)?, ..it }),
     };
     Ok(own.into_iter().filter(|it| it.directory != InodeId::ROOT).filter_map(translate).collect())
-}
-
-/// Makes the client declare its sessions as those of a mount, from its next request on.
-pub fn declare_mount(dfs: &Dfs, is_writable: bool) {
-    dfs.set_up("declaration", move |client| client.become_mount(is_writable));
-}
-
-/// Renames a manual snapshot of a directory other than the root. The caller must be allowed to remove it.
-pub async fn rename_snapshot(dfs: &Dfs, caller: &Caller, snapshot: &Snapshot, name: &Name) -> Result<()> {
-    let change = SnapshotChange::Rename { snapshot: snapshot.id, name: name.clone() };
-    dfs.change_snapshots(caller, snapshot.directory, change).await
-}
-
-/// The entries of the trash that were removed from the key's subtree, each with its bin.
-pub async fn subtree_trash(dfs: &Dfs, caller: &Caller) -> Result<Vec<(InodeId, DirEntry)>> {
-    let page = |after| async move {
-        let reply = dfs.client.history(caller, HistoryRequest::Trash { after }).await?;
-        expect_reply!(reply, HistoryReply::Trash { list, next } => (list, next), "Trash")
-    };
-    all_pages((0, 0), "Trash", page).await
-}
-
-/// Makes all mounts flush if a side is in the present tree. Returns the number of those that did not.
-pub async fn flush_for(dfs: &Dfs, caller: &Caller, before: Option<InodeId>, after: InodeId) -> Result<u32> {
-    let (mut groups, mut late) = (BTreeSet::new(), 0);
-    for side in [before, Some(after)] {
-        let Some(side) = side.filter(|side| side.snapshot().is_none()) else { continue };
-        groups.insert(dfs.at(side).await?.group_id());
-        match dfs.junctions_below(caller, side).await {
-            Err(error) if matches!(error.kind, ErrorKind::NotADirectory | ErrorKind::Stale) => {}
-            junctions => groups.extend(junctions?.iter().map(|junction| junction.id.group())),
-        }
-    }
-    for group in groups {
-        late += flush_group(dfs.in_group(group).await?, caller).await?;
-    }
-    Ok(late)
-}
-
-/// Makes the mounts of one metadata group flush. Returns the number of those that did not.
-pub async fn flush_group(dfs: &Dfs, caller: &Caller) -> Result<u32> {
-    let reply = dfs.client.history(caller, HistoryRequest::Flush).await?;
-    expect_reply!(reply, HistoryReply::Flushed { late } => late, "Flush")
 }

@@ -16,6 +16,7 @@ use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name};
 
 pub use self::paths::Paths;
 pub(super) use self::sources::Sources;
+use crate::api::admin::Admin;
 pub use crate::api::crossing::closed_directory;
 use crate::api::dfs::Dfs;
 use crate::cluster::leader::ATTEMPT;
@@ -28,7 +29,7 @@ const TRANSACTION: Duration = Duration::from_secs(45);
 /// A directory in a group other than group 0.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Junction {
-    /// Absolute from [`list`], and relative from [`below`].
+    /// Absolute from [`Dfs::list_junctions`], and relative from [`Dfs::list_junctions_below`].
     pub path: Vec<u8>,
     /// The group that has the directory.
     pub group: GroupId,
@@ -36,94 +37,53 @@ pub struct Junction {
     pub target: InodeId,
 }
 
-/// Whether an inode that this client has returned is a junction.
-pub fn is_junction(dfs: &Dfs, inode: InodeId) -> bool {
-    dfs.stub_before(inode).is_some()
-}
-
-/// Creates a directory in `group`. Needs an administrator's certificate.
-pub async fn add(
-    dfs: &Dfs,
-    caller: &Caller,
-    parent: InodeId,
-    name: &Name,
-    group: GroupId,
-    mode: u16,
-    umask: u16,
-) -> Result<Attr> {
-    let (caller, name, group, mark) = (caller.clone(), name.clone(), group.index() as u8, rand::random());
-    create(dfs, parent, JunctionRequest::Add { caller, parent, name, group, mode, umask, mark }).await
-}
-
-/// Gives a name to a target that has no stub. Needs an administrator's certificate.
-pub async fn attach(dfs: &Dfs, caller: &Caller, parent: InodeId, name: &Name, target: InodeId) -> Result<Attr> {
-    let junction = JunctionId::of_target(target).ok_or_else(not_a_junction)?;
-    dfs.access(caller, parent, removal::WRITE | removal::SEARCH).await?;
-    create(dfs, parent, JunctionRequest::Attach { parent, name: name.clone(), junction }).await
-}
-
-async fn create(dfs: &Dfs, parent: InodeId, request: JunctionRequest) -> Result<Attr> {
-    let group = dfs.at(parent).await?.group_id();
-    if !group.is_first() {
-        let text = format!("junctions cannot be nested: the parent directory is in metadata group {group}");
-        return Err(Error::new(ErrorKind::InvalidArgument, text));
+impl Admin<'_> {
+    /// Creates a directory in `group`. Needs an administrator's certificate.
+    pub async fn add_junction(
+        self,
+        caller: &Caller,
+        parent: InodeId,
+        name: &Name,
+        group: GroupId,
+        mode: u16,
+        umask: u16,
+    ) -> Result<Attr> {
+        let (caller, name, group, mark) = (caller.clone(), name.clone(), group.index() as u8, rand::random());
+        self.create_junction(parent, JunctionRequest::Add { caller, parent, name, group, mode, umask, mark }).await
     }
-    let JunctionReply::Added(id) = ask(dfs, request).await? else { return Err(unexpected_answer("a new junction")) };
-    dfs.getattr(&Caller::ROOT, id.target()).await
-}
 
-/// Removes an empty junction, or one whose target is missing.
-pub async fn remove(dfs: &Dfs, caller: &Caller, parent: InodeId, name: &Name) -> Result<()> {
-    let junction = dfs.junction_at(caller, parent, name).await?.ok_or_else(not_a_junction)?;
-    dfs.remove_junction(caller, junction).await
-}
-
-/// [`Dfs::begin_backup`] in all groups at one instant, with a location for each. After an error, pins may remain.
-pub async fn begin_backup(dfs: &Dfs, name: &str, locations: Vec<String>) -> Result<Vec<BackupManifest>> {
-    let groups = locations.len();
-    let reply = ask(dfs, JunctionRequest::BeginBackup { name: name.to_owned(), locations }).await?;
-    expect_reply!(reply, JunctionReply::Begun(manifests) if manifests.len() == groups => manifests, "BeginBackup")
-}
-
-/// Lists the junctions that the key reaches as root, by path. It asks only group 0.
-pub async fn list(dfs: &Dfs) -> Result<Vec<Junction>> {
-    let mut all = Vec::new();
-    for wire::Junction { id, path, .. } in dfs.junctions_below(&Caller::ROOT, dfs.root().await?).await? {
-        all.extend(path.map(|path| Junction {
-            path: [b"/", &path[..]].concat(),
-            group: id.group(),
-            target: id.target(),
-        }));
+    /// Gives a name to a target that has no stub. Needs an administrator's certificate.
+    pub async fn attach_junction(self, caller: &Caller, parent: InodeId, name: &Name, target: InodeId) -> Result<Attr> {
+        let junction = JunctionId::of_target(target).ok_or_else(not_a_junction)?;
+        self.dfs.access(caller, parent, removal::WRITE | removal::SEARCH).await?;
+        self.create_junction(parent, JunctionRequest::Attach { parent, name: name.clone(), junction }).await
     }
-    all.sort_by(|a, b| a.path.cmp(&b.path));
-    Ok(all)
-}
 
-/// Lists the junctions below a directory, which can be in a snapshot.
-///
-/// # Errors
-/// `AccessDenied` if the caller cannot reach one of them.
-pub async fn below(dfs: &Dfs, caller: &Caller, directory: InodeId) -> Result<Vec<Junction>> {
-    let mut all = Vec::new();
-    for wire::Junction { id, path, .. } in dfs.junctions_below(caller, directory).await? {
-        let path =
-            path.ok_or_else(|| Error::new(ErrorKind::AccessDenied, "permission denied on the way to a junction"))?;
-        all.push(Junction { path, group: id.group(), target: target_below(directory, id) });
-    }
-    all.sort_by(|a, b| a.path.cmp(&b.path));
-    Ok(all)
-}
-
-/// The junction in which each directory is, or was. `handle` is their group's.
-pub(super) async fn containing(handle: &Dfs, directories: &[InodeId]) -> Result<Vec<Option<JunctionId>>> {
-    let mut found = Vec::new();
-    for page in directories.chunks(wire::CONTAINING_MAX) {
-        match ask(handle, JunctionRequest::Containing(page.to_vec())).await? {
-            JunctionReply::Containing(ids) if ids.len() == page.len() => found.extend(ids),
-            _ => return Err(unexpected_answer("Containing")),
+    async fn create_junction(self, parent: InodeId, request: JunctionRequest) -> Result<Attr> {
+        let group = self.dfs.at(parent).await?.group_id();
+        if !group.is_first() {
+            let text = format!("junctions cannot be nested: the parent directory is in metadata group {group}");
+            return Err(Error::new(ErrorKind::InvalidArgument, text));
         }
+        let JunctionReply::Added(id) = self.dfs.ask_about_junctions(request).await? else {
+            return Err(unexpected_answer("a new junction"));
+        };
+        self.dfs.getattr(&Caller::ROOT, id.target()).await
     }
-    Ok(found)
+
+    /// Removes an empty junction, or one whose target is missing.
+    pub async fn remove_junction(self, caller: &Caller, parent: InodeId, name: &Name) -> Result<()> {
+        let junction = self.dfs.junction_at(caller, parent, name).await?.ok_or_else(not_a_junction)?;
+        self.dfs.remove_junction(caller, junction).await
+    }
+
+    /// [`Admin::begin_backup`] in all groups at one instant, with a location for each. After an error, pins may remain.
+    pub async fn begin_backup_of_groups(self, name: &str, locations: Vec<String>) -> Result<Vec<BackupManifest>> {
+        let groups = locations.len();
+        let reply =
+            self.dfs.ask_about_junctions(JunctionRequest::BeginBackup { name: name.to_owned(), locations }).await?;
+        expect_reply!(reply, JunctionReply::Begun(manifests) if manifests.len() == groups => manifests, "BeginBackup")
+    }
 }
 
 /// The target in the same snapshot as the directory.
@@ -140,7 +100,8 @@ impl Dfs {
             return Ok(Vec::new());
         }
         let page = |from| async move {
-            let reply = Box::pin(ask(self, JunctionRequest::List { caller: caller.clone(), below, from })).await?;
+            let request = JunctionRequest::List { caller: caller.clone(), below, from };
+            let reply = Box::pin(self.ask_about_junctions(request)).await?;
             expect_reply!(reply, JunctionReply::List { list, next } => (list, next), "the list of junctions")
         };
         all_pages(JunctionId(0), "the list of junctions", page).await
@@ -163,20 +124,66 @@ impl Dfs {
             .filter(|target| target.snapshot().is_none())
             .and_then(JunctionId::of_target))
     }
-}
 
-async fn ask(dfs: &Dfs, request: JunctionRequest) -> Result<JunctionReply> {
-    let (attempt, deadline) = match request {
-        JunctionRequest::Add { .. }
-        | JunctionRequest::Attach { .. }
-        | JunctionRequest::Remove { .. }
-        | JunctionRequest::BeginBackup { .. } => {
-            (TRANSACTION, Deadline::after(TRANSACTION.max(dfs.client.options.op_deadline)))
+    /// Whether an inode that this client has returned is a junction.
+    pub fn is_junction(&self, inode: InodeId) -> bool {
+        self.stub_before(inode).is_some()
+    }
+
+    /// Lists the junctions that the key reaches as root, by path. It asks only group 0.
+    pub async fn list_junctions(&self) -> Result<Vec<Junction>> {
+        let mut all = Vec::new();
+        for wire::Junction { id, path, .. } in self.junctions_below(&Caller::ROOT, self.root().await?).await? {
+            all.extend(path.map(|path| Junction {
+                path: [b"/", &path[..]].concat(),
+                group: id.group(),
+                target: id.target(),
+            }));
         }
-        _ => (ATTEMPT, dfs.client.deadline()),
-    };
-    dfs.client.send_queued().await?;
-    Ok(dfs.client.group.call(&request, attempt, deadline).await?)
+        all.sort_by(|a, b| a.path.cmp(&b.path));
+        Ok(all)
+    }
+
+    /// Lists the junctions below a directory, which can be in a snapshot.
+    ///
+    /// # Errors
+    /// `AccessDenied` if the caller cannot reach one of them.
+    pub async fn list_junctions_below(&self, caller: &Caller, directory: InodeId) -> Result<Vec<Junction>> {
+        let mut all = Vec::new();
+        for wire::Junction { id, path, .. } in self.junctions_below(caller, directory).await? {
+            let path =
+                path.ok_or_else(|| Error::new(ErrorKind::AccessDenied, "permission denied on the way to a junction"))?;
+            all.push(Junction { path, group: id.group(), target: target_below(directory, id) });
+        }
+        all.sort_by(|a, b| a.path.cmp(&b.path));
+        Ok(all)
+    }
+
+    /// The junction in which each directory of this handle's group is, or was.
+    pub(super) async fn junctions_containing(&self, directories: &[InodeId]) -> Result<Vec<Option<JunctionId>>> {
+        let mut found = Vec::new();
+        for page in directories.chunks(wire::CONTAINING_MAX) {
+            match self.ask_about_junctions(JunctionRequest::Containing(page.to_vec())).await? {
+                JunctionReply::Containing(ids) if ids.len() == page.len() => found.extend(ids),
+                _ => return Err(unexpected_answer("Containing")),
+            }
+        }
+        Ok(found)
+    }
+
+    async fn ask_about_junctions(&self, request: JunctionRequest) -> Result<JunctionReply> {
+        let (attempt, deadline) = match request {
+            JunctionRequest::Add { .. }
+            | JunctionRequest::Attach { .. }
+            | JunctionRequest::Remove { .. }
+            | JunctionRequest::BeginBackup { .. } => {
+                (TRANSACTION, Deadline::after(TRANSACTION.max(self.client.options.op_deadline)))
+            }
+            _ => (ATTEMPT, self.client.deadline()),
+        };
+        self.client.send_queued().await?;
+        Ok(self.client.group.call(&request, attempt, deadline).await?)
+    }
 }
 
 fn not_a_junction() -> Error {

@@ -9,28 +9,6 @@ use dfs_proto::{Attr, InodeId, Name};
 use crate::api::dfs::Dfs;
 use crate::engine::kernel_cache::{Invalidator, Mark};
 
-/// The owner, the mode and the kinds of extended attributes of a busy directory, if the cache has these but [`Dfs::getattr`]
-/// would need a request. The other fields may be outdated, so the result is only good for a permission check.
-pub fn only_permissions(dfs: &Dfs, directory: InodeId) -> Option<Attr> {
-    let client = &dfs.local(directory).client;
-    client
-        .cache
-        .only_permissions(directory)
-        .filter(|_| client.delegated.leaves_to_leader(&Query::GetAttr { inode: directory }))
-}
-
-/// As [`only_permissions`], instead of [`Dfs::lookup`].
-pub fn only_subdirectory(dfs: &Dfs, parent: InodeId, name: &Name) -> Option<Attr> {
-    let client = &dfs.local(parent).client;
-    let attr = client.cache.only_subdirectory(parent, name).filter(|attr| !dfs.may_be_stub(attr.inode))?;
-    let queries = [Query::Lookup { parent, name: name.clone() }, Query::GetAttr { inode: attr.inode }];
-    if !queries.iter().all(|query| client.delegated.leaves_to_leader(query)) {
-        return None;
-    }
-    client.record_name(parent, name, &attr);
-    Some(attr)
-}
-
 impl Dfs {
     /// Registers the callback that invalidates the kernel's cached attributes. Until then every TTL is zero. Only the
     /// first call has an effect.
@@ -79,5 +57,27 @@ impl Dfs {
     /// look up the entries that they list.
     pub fn lease_listed_name(&self, parent: InodeId, name: &Name, attr: &Attr, at_most: Duration) -> Duration {
         self.local(parent).client.lease_listed_name(parent, name, &self.as_entry(attr), at_most)
+    }
+
+    /// The owner, the mode and the kinds of extended attributes of a busy directory, if the cache has these but [`Dfs::getattr`]
+    /// would need a request. The other fields may be outdated, so the result is only good for a permission check.
+    pub fn cached_permissions(&self, directory: InodeId) -> Option<Attr> {
+        let client = &self.local(directory).client;
+        client
+            .cache
+            .only_permissions(directory)
+            .filter(|_| client.delegated.leaves_to_leader(&Query::GetAttr { inode: directory }))
+    }
+
+    /// As [`Dfs::cached_permissions`], instead of [`Dfs::lookup`].
+    pub fn cached_subdirectory(&self, parent: InodeId, name: &Name) -> Option<Attr> {
+        let client = &self.local(parent).client;
+        let attr = client.cache.only_subdirectory(parent, name).filter(|attr| !self.may_be_stub(attr.inode))?;
+        let queries = [Query::Lookup { parent, name: name.clone() }, Query::GetAttr { inode: attr.inode }];
+        if !queries.iter().all(|query| client.delegated.leaves_to_leader(query)) {
+            return None;
+        }
+        client.record_name(parent, name, &attr);
+        Some(attr)
     }
 }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use dfs_proto::msg::keys::{Expiring, KEY_PAGE_MAX, KeyInfo, KeyReply, KeyRequest, Renewal, Scope, expires_soon};
 use dfs_proto::{Caller, InodeId, NodeId, SessionId};
 
+use crate::api::admin::Admin;
 use crate::api::dfs::Dfs;
-use crate::api::leader::ask_leader;
 use crate::clock::now;
 use crate::error::{Result, expect_reply, unexpected_answer};
 
@@ -28,20 +28,40 @@ impl Dfs {
         Ok(self.scope().await?.root())
     }
 
+    /// The caller as the namenode sees it, after the mapping of this client's key.
+    pub async fn mapped_caller(&self, caller: &Caller) -> Result<Caller> {
+        self.scope().await?;
+        Ok(self.client.key.caller(caller).into_owned())
+    }
+
+    /// The supplementary groups of a key for one user. `None` if the key was recorded without them.
+    pub async fn key_groups(&self, key: NodeId) -> Result<Option<Vec<u32>>> {
+        self.client.key.fetch_groups(key, self.client.deadline()).await
+    }
+
+    /// Asks again for the subtree of this client's key, and returns the new [`Dfs::root`].
+    pub async fn reload_scope(&self) -> Result<InodeId> {
+        let scope = self.client.key.fetch_scope(self.client.deadline()).await?;
+        self.group_clients().for_each(|client| client.key.copy_scope(&self.client.key));
+        Ok(scope.root())
+    }
+}
+
+impl Admin<'_> {
     /// Records a new key. A restricted key works only after this.
     ///
     /// # Errors
     /// `Exists` if another key has the ID, and `InvalidArgument` if the ID or role does not fit the scope.
-    pub async fn register_key(&self, key: KeyInfo) -> Result<()> {
-        ask_leader(self, KeyRequest::Register(key)).await.map(drop)
+    pub async fn register_key(self, key: KeyInfo) -> Result<()> {
+        self.dfs.ask_leader(KeyRequest::Register(key)).await.map(drop)
     }
 
     /// Lists the recorded keys by ID. Unrestricted keys also work without a record.
-    pub async fn keys(&self) -> Result<Vec<KeyInfo>> {
+    pub async fn keys(self) -> Result<Vec<KeyInfo>> {
         let mut keys: Vec<KeyInfo> = Vec::new();
         loop {
             let from = keys.last().map_or(NodeId(0), |key| NodeId(key.id.0.saturating_add(1)));
-            let KeyReply::Page(page) = ask_leader(self, KeyRequest::List { from }).await? else {
+            let KeyReply::Page(page) = self.dfs.ask_leader(KeyRequest::List { from }).await? else {
                 return Err(unexpected_answer("List"));
             };
             let is_last = page.len() < KEY_PAGE_MAX;
@@ -53,28 +73,28 @@ impl Dfs {
     }
 
     /// Lists the IDs of revoked certificates, in order.
-    pub async fn revoked_keys(&self) -> Result<Vec<NodeId>> {
-        expect_reply!(ask_leader(self, KeyRequest::Revoked).await?, KeyReply::Revoked(ids) => ids, "Revoked")
+    pub async fn revoked_keys(self) -> Result<Vec<NodeId>> {
+        expect_reply!(self.dfs.ask_leader(KeyRequest::Revoked).await?, KeyReply::Revoked(ids) => ids, "Revoked")
     }
 
     /// Stores a renewed certificate in the cluster. Its holder fetches and installs it while it runs.
     ///
     /// # Errors
     /// `NotPermitted` if the key was revoked.
-    pub async fn publish_certificate(&self, renewal: Renewal) -> Result<()> {
-        ask_leader(self, KeyRequest::Publish(renewal)).await.map(drop)
+    pub async fn publish_certificate(self, renewal: Renewal) -> Result<()> {
+        self.dfs.ask_leader(KeyRequest::Publish(renewal)).await.map(drop)
     }
 
     /// Returns the address from which the leader last heard each session.
-    pub async fn client_addresses(&self) -> Result<Vec<(SessionId, IpAddr)>> {
-        let reply = ask_leader(self, KeyRequest::Addresses).await?;
+    pub async fn client_addresses(self) -> Result<Vec<(SessionId, IpAddr)>> {
+        let reply = self.dfs.ask_leader(KeyRequest::Addresses).await?;
         expect_reply!(reply, KeyReply::Addresses(addresses) => addresses, "Addresses")
     }
 
     /// Returns the certificates of running nodes, running clients and this client that expire within 30 days, earliest
     /// first. Namenodes that do not answer within 1 s are left out.
-    pub async fn expiring_certificates(&self) -> Vec<Expiring> {
-        let (group, key) = (&self.client.group, &self.client.key);
+    pub async fn expiring_certificates(self) -> Vec<Expiring> {
+        let (group, key) = (&self.dfs.client.group, &self.dfs.client.key);
         key.refresh_if_due().await;
         let me = key.tls.identity();
         let mut all = Vec::new();
@@ -89,22 +109,4 @@ impl Dfs {
         all.dedup();
         all
     }
-}
-
-/// The caller as the namenode sees it, after the mapping of this client's key.
-pub async fn mapped_caller(dfs: &Dfs, caller: &Caller) -> Result<Caller> {
-    dfs.scope().await?;
-    Ok(dfs.client.key.caller(caller).into_owned())
-}
-
-/// The supplementary groups of a key for one user. `None` if the key was recorded without them.
-pub async fn key_groups(dfs: &Dfs, key: NodeId) -> Result<Option<Vec<u32>>> {
-    dfs.client.key.fetch_groups(key, dfs.client.deadline()).await
-}
-
-/// Asks again for the subtree of this client's key, and returns the new [`Dfs::root`].
-pub async fn reload_scope(dfs: &Dfs) -> Result<InodeId> {
-    let scope = dfs.client.key.fetch_scope(dfs.client.deadline()).await?;
-    dfs.group_clients().for_each(|client| client.key.copy_scope(&dfs.client.key));
-    Ok(scope.root())
 }

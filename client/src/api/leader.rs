@@ -9,12 +9,15 @@ use crate::api::dfs::Dfs;
 use crate::cluster::leader::ATTEMPT;
 use crate::error::Result;
 
-/// Sends a request to the leader, and repeats it until the deadline if there is no reply.
-///
-/// # Errors
-/// `NotSupported` for a request that the previous release does not have, until the upgrade is finalized.
-pub async fn ask_leader<C: Call>(dfs: &Dfs, request: C) -> Result<C::Reply> {
-    // The leader waits for the other metadata groups, and then names a silent one.
-    let attempt = if matches!(request.request().borrow(), MetaRequest::ConfirmKeys(_)) { 3 * ATTEMPT } else { ATTEMPT };
-    Ok(dfs.client.group.call(&request, attempt, dfs.client.deadline()).await?)
+impl Dfs {
+    /// Sends a request to the leader, and repeats it until the deadline if there is no reply.
+    ///
+    /// # Errors
+    /// `NotSupported` for a request that the previous release does not have, until the upgrade is finalized.
+    pub async fn ask_leader<C: Call>(&self, request: C) -> Result<C::Reply> {
+        // The leader waits for the other metadata groups, and then names a silent one.
+        let attempt =
+            if matches!(request.request().borrow(), MetaRequest::ConfirmKeys(_)) { 3 * ATTEMPT } else { ATTEMPT };
+        Ok(self.client.group.call(&request, attempt, self.client.deadline()).await?)
+    }
 }

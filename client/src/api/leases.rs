@@ -88,7 +88,7 @@ impl Dfs {
 
     /// With `asks_first`, a group in which the holder has no lease logs nothing.
     async fn renew_in_group(&self, caller: &Caller, holder: &str, asks_first: bool) -> Result<()> {
-        if asks_first && !Box::pin(super::groups::may_have_leases(self, holder)).await? {
+        if asks_first && !Box::pin(self.may_have_leases(holder)).await? {
             return Ok(());
         }
         self.mutate_at_leader(caller, Op::RenewLeases { holder: holder.into() }).await.map(drop)
@@ -209,24 +209,24 @@ impl LeasedFile {
         let current = self.current.read().await;
         if *current == self.epoch { Ok(current) } else { Err(lost(self.file.inode())) }
     }
-}
 
-/// As [`LeasedFile::flush`], but frequent small writes go to a journal and are committed later. They are durable on return,
-/// and any request for the file waits for their commit.
-pub async fn sync_leased(leased: &LeasedFile) -> Result<()> {
-    let is_small = {
-        let writes = &leased.file.handle.file.inner.lock().writes;
-        let journaled_bytes = if writes.has_journaled_writes() { writes.acked_bytes() } else { 0 };
-        writes.bytes() - journaled_bytes < STREAM_MIN
-    };
-    if !is_small {
-        return leased.flush().await;
+    /// As [`LeasedFile::flush`], but frequent small writes go to a journal and are committed later. They are durable on return,
+    /// and any request for the file waits for their commit.
+    pub async fn sync(&self) -> Result<()> {
+        let is_small = {
+            let writes = &self.file.handle.file.inner.lock().writes;
+            let journaled_bytes = if writes.has_journaled_writes() { writes.acked_bytes() } else { 0 };
+            writes.bytes() - journaled_bytes < STREAM_MIN
+        };
+        if !is_small {
+            return self.flush().await;
+        }
+        let _current = self.require_current().await?;
+        let handle = &self.file.handle;
+        let synced = handle.client.sync_data(&handle.file).await;
+        // Unlike `fsync`, every later call also reports a lost write.
+        handle.report(|failures, heard| failures.report_close(heard)).and(synced)
     }
-    let _current = leased.require_current().await?;
-    let handle = &leased.file.handle;
-    let synced = handle.client.sync_data(&handle.file).await;
-    // Unlike `fsync`, every later call also reports a lost write.
-    handle.report(|failures, heard| failures.report_close(heard)).and(synced)
 }
 
 fn lost(inode: InodeId) -> Error {

@@ -12,22 +12,24 @@ use crate::api::dfs::Dfs;
 use crate::api::moved::is_removed;
 use crate::error::{Error, Result, unexpected_answer};
 
-/// Returns one page of the keys below `start`, which is the directory of the range's prefix. That takes one query, or
-/// one for each directory if the tree has a junction.
-pub async fn list_keys(dfs: &Dfs, caller: &Caller, start: &KeyNode, listing: &KeyListing) -> Result<KeyPage> {
-    let query = Query::ListKeys { inode: start.0.inode, listing: Box::new(listing.clone()) };
-    match dfs.at(start.0.inode).await?.query_leader(caller, query).await {
-        Ok(Answer::Keys(page)) => Ok(page),
-        Ok(_) => Err(unexpected_answer("ListKeys")),
-        Err(error) if error.kind == ErrorKind::CrossQuota => {
-            walk::page(
-                &mut Queries { dfs: dfs.clone(), caller: caller.clone(), xattr: listing.xattr.clone() },
-                start,
-                listing,
-            )
-            .await
+impl Dfs {
+    /// Returns one page of the keys below `start`, which is the directory of the range's prefix. That takes one query, or
+    /// one for each directory if the tree has a junction.
+    pub async fn list_object_keys(&self, caller: &Caller, start: &KeyNode, listing: &KeyListing) -> Result<KeyPage> {
+        let query = Query::ListKeys { inode: start.0.inode, listing: Box::new(listing.clone()) };
+        match self.at(start.0.inode).await?.query_leader(caller, query).await {
+            Ok(Answer::Keys(page)) => Ok(page),
+            Ok(_) => Err(unexpected_answer("ListKeys")),
+            Err(error) if error.kind == ErrorKind::CrossQuota => {
+                walk::page(
+                    &mut Queries { dfs: self.clone(), caller: caller.clone(), xattr: listing.xattr.clone() },
+                    start,
+                    listing,
+                )
+                .await
+            }
+            Err(error) => Err(error),
         }
-        Err(error) => Err(error),
     }
 }
 

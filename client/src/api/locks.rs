@@ -34,45 +34,6 @@ pub enum Chance {
     NotYet,
 }
 
-/// As [`Dfs::lock`], after [`Dfs::await_lock`] has returned `chance`. After `Chance::Here` it fails with `WouldBlock` if the
-/// delegation has ended since, because the caller would overtake the leader's queue.
-pub async fn lock_in_turn(
-    dfs: &Dfs,
-    session: SessionId,
-    inode: InodeId,
-    claim: LockClaim,
-    chance: Chance,
-) -> Result<bool> {
-    dfs.take_lock(session, inode, claim, chance != Chance::Here).await
-}
-
-/// The number of the file's lock delegation, if `session` holds it. No other client has had a lock on the file for as long as the
-/// number stays the same. It is never 0.
-pub fn lock_delegation(dfs: &Dfs, session: SessionId, inode: InodeId) -> Option<u64> {
-    let rights = &dfs.of_session(session).client.rights;
-    rights.with(|table| table.number(Kind::Locks, inode).filter(|_| table.holds(Kind::Locks, inode, session)))
-}
-
-/// Makes the changes of names and attributes in all metadata groups durable, with the data of the selected files. Fails only
-/// for a loss during this call, and leaves its report to the next sync too.
-pub async fn sync_changes(dfs: &Dfs, is_selected: impl Fn(InodeId) -> bool) -> Result<()> {
-    let is_selected = &is_selected;
-    dfs.on_all(|client| async move {
-        let (losses, mut files) = (client.delegated.losses(), client.writes.dirty_files());
-        files.retain(|file| file.inner.lock().has_unsynced());
-        files.retain(|file| is_selected(file.inode));
-        let synced: Result<()> = join_all(files.iter().map(|file| client.sync_data(file))).await.into_iter().collect();
-        syncs::await_queue(client, losses).await.and(synced)
-    })
-    .await
-}
-
-/// Waits until a mount has reclaimed or lost the locks of `session`, which has ended.
-pub async fn await_reclaim(dfs: &Dfs, session: SessionId) -> Result<()> {
-    let client = &dfs.of_session(session).client;
-    client.await_replay(client.deadline()).await
-}
-
 impl Dfs {
     /// Returns the session in which to take locks, and opens one if necessary. Locks end with their session, so check
     /// [`Dfs::holds_session`] before relying on one.
@@ -335,6 +296,46 @@ impl Dfs {
         }
         self.client.session_expired(session);
         lost()
+    }
+
+    /// As [`Dfs::lock`], after [`Dfs::await_lock`] has returned `chance`. After `Chance::Here` it fails with `WouldBlock` if the
+    /// delegation has ended since, because the caller would overtake the leader's queue.
+    pub async fn lock_in_turn(
+        &self,
+        session: SessionId,
+        inode: InodeId,
+        claim: LockClaim,
+        chance: Chance,
+    ) -> Result<bool> {
+        self.take_lock(session, inode, claim, chance != Chance::Here).await
+    }
+
+    /// The number of the file's lock delegation, if `session` holds it. No other client has had a lock on the file for as long as the
+    /// number stays the same. It is never 0.
+    pub fn lock_delegation(&self, session: SessionId, inode: InodeId) -> Option<u64> {
+        let rights = &self.of_session(session).client.rights;
+        rights.with(|table| table.number(Kind::Locks, inode).filter(|_| table.holds(Kind::Locks, inode, session)))
+    }
+
+    /// Makes the changes of names and attributes in all metadata groups durable, with the data of the selected files. Fails only
+    /// for a loss during this call, and leaves its report to the next sync too.
+    pub async fn sync_changes(&self, is_selected: impl Fn(InodeId) -> bool) -> Result<()> {
+        let is_selected = &is_selected;
+        self.on_all(|client| async move {
+            let (losses, mut files) = (client.delegated.losses(), client.writes.dirty_files());
+            files.retain(|file| file.inner.lock().has_unsynced());
+            files.retain(|file| is_selected(file.inode));
+            let synced: Result<()> =
+                join_all(files.iter().map(|file| client.sync_data(file))).await.into_iter().collect();
+            syncs::await_queue(client, losses).await.and(synced)
+        })
+        .await
+    }
+
+    /// Waits until a mount has reclaimed or lost the locks of `session`, which has ended.
+    pub async fn await_lock_reclaim(&self, session: SessionId) -> Result<()> {
+        let client = &self.of_session(session).client;
+        client.await_replay(client.deadline()).await
     }
 }
 

@@ -39,23 +39,6 @@ pub struct Made {
     pub file: Option<File>,
 }
 
-/// Like an exclusive [`Dfs::make`] by `owner`, but with root's permissions.
-pub async fn make_for(
-    dfs: &Dfs,
-    owner: &Caller,
-    place: (InodeId, &Name),
-    node: NewNode,
-    mode: u16,
-    options: MakeOptions,
-) -> Result<Made> {
-    let (root, options) =
-        (on_behalf(Caller { uid: 0, ..owner.clone() }, owner.uid), MakeOptions { exclusive: true, ..options });
-    dfs.at(place.0)
-        .await?
-        .make_qualified(&root, place, node, mode, options, Some(Qualifier::Owner { uid: owner.uid }))
-        .await
-}
-
 impl Dfs {
     /// Returns the attributes of `name` in the directory `parent`. Does not follow a symlink.
     ///
@@ -451,5 +434,22 @@ impl Dfs {
     async fn attr_reply(&self, caller: &Caller, op: Op) -> Result<Attr> {
         let reply = self.client.mutate(caller, op).await?;
         expect_reply!(reply, OpReply::Attr(attr) => self.client.merged(attr), "an attribute change")
+    }
+
+    /// Like an exclusive [`Dfs::make`] by `owner`, but with root's permissions.
+    pub async fn make_for(
+        &self,
+        owner: &Caller,
+        place: (InodeId, &Name),
+        node: NewNode,
+        mode: u16,
+        options: MakeOptions,
+    ) -> Result<Made> {
+        let (root, options) =
+            (on_behalf(Caller { uid: 0, ..owner.clone() }, owner.uid), MakeOptions { exclusive: true, ..options });
+        self.at(place.0)
+            .await?
+            .make_qualified(&root, place, node, mode, options, Some(Qualifier::Owner { uid: owner.uid }))
+            .await
     }
 }

@@ -9,8 +9,9 @@ use dfs_proto::msg::policy::{EffectivePolicy, Policy, PolicyRequest, Quota, Quot
 use dfs_proto::msg::quotas::{QUOTA_DIRECTORIES_MAX, QuotaReply, QuotaRequest};
 use dfs_proto::{Caller, InodeId};
 
+use crate::api::admin::Admin;
 use crate::api::dfs::Dfs;
-use crate::api::junctions::{Paths, is_junction};
+use crate::api::junctions::Paths;
 use crate::error::{Result, all_pages, expect_reply, unexpected_answer};
 
 /// For one attempt. The leader may wait for other clients.
@@ -53,32 +54,6 @@ impl Space {
 }
 
 impl Dfs {
-    /// Replaces the quota of a directory; the default value removes it. The leader counts a large tree in the background,
-    /// until [`QuotaDomain::counting`] is false. Needs an administrator's certificate.
-    ///
-    /// # Errors
-    /// `NotADirectory` for any other kind of inode.
-    pub async fn set_quota(&self, directory: InodeId, quota: Quota) -> Result<()> {
-        self.at(directory).await?.govern(PolicyRequest::SetQuota { directory, quota }).await
-    }
-
-    /// Replaces a directory's own policy; the default value removes it. Needs an administrator's certificate.
-    /// The junctions below it inherit the policy.
-    ///
-    /// # Errors
-    /// Those of [`Dfs::set_quota`], and `InvalidArgument` if the cluster's datanodes cannot fulfil the policy.
-    pub async fn set_policy(&self, directory: InodeId, policy: Policy) -> Result<()> {
-        self.at(directory).await?.govern(PolicyRequest::SetPolicy { directory, policy }).await
-    }
-
-    pub(super) async fn govern(&self, request: PolicyRequest) -> Result<()> {
-        let session = self.client.session(self.client.deadline()).await?;
-        self.client.send_queued().await?;
-        self.admin(AdminRequest::Policy(request), ATTEMPT).await?;
-        session.set_has_domains();
-        Ok(())
-    }
-
     /// Returns the quotas and the policy that apply to an inode. The usage lacks what clients have only buffered.
     pub async fn effective_policy(&self, inode: InodeId) -> Result<EffectivePolicy> {
         let dfs = self.at(inode).await?;
@@ -87,38 +62,10 @@ impl Dfs {
         }
         let mut effective_policy = dfs.client.effective_policy(inode).await?;
         let has_policy = effective_policy.own(inode).is_some_and(|own| own.policy.is_set());
-        if has_policy && is_junction(self, inode) {
+        if has_policy && self.is_junction(inode) {
             Box::pin(self.separate_inherited(&mut effective_policy)).await?;
         }
         Ok(effective_policy)
-    }
-
-    /// Lists every directory that has a quota or a policy, with its path. A restricted key cannot do this.
-    pub async fn quota_domains(&self) -> Result<Vec<(Vec<u8>, QuotaDomain)>> {
-        let mut found = self.quota_domains_in_group().await?;
-        let paths = Paths::load(self, &Caller::ROOT).await?;
-        for group in paths.groups() {
-            let dfs = self.in_group(group).await?;
-            // The request for the list would wait ten minutes for a leader.
-            dfs.leader().await.map_err(|error| error.context(format!("metadata group {group}")))?;
-            let mut own = dfs.quota_domains_in_group().await?;
-            if !own.is_empty() {
-                let removed = Box::pin(paths.removed(dfs)).await?;
-                own.retain(|(_, quota_domain)| !removed.contains(&quota_domain.directory));
-            }
-            found.extend(own.into_iter().filter_map(|(path, it)| Some((paths.translate(group, &path)?, it))));
-        }
-        found.sort_by(|a, b| a.0.cmp(&b.0));
-        Ok(found)
-    }
-
-    async fn quota_domains_in_group(&self) -> Result<Vec<(Vec<u8>, QuotaDomain)>> {
-        let to = "the list of quotas and policies";
-        let page = |from| async move {
-            let reply = self.admin(AdminRequest::Policy(PolicyRequest::List { from }), ATTEMPT).await?;
-            expect_reply!(reply, AdminReply::QuotaDomain(page) => (page.directories, page.next), to)
-        };
-        all_pages(InodeId(0), to, page).await
     }
 
     /// Like [`Dfs::statfs`], within the quotas that apply to an inode. [`InodeId::ROOT`] stands for [`Dfs::root`].
@@ -145,35 +92,91 @@ impl Dfs {
             Err(_) => Ok(Space::within(cluster, &[])),
         }
     }
-}
 
-/// Waits until the closed files that this client has removed or replaced use no quota.
-pub async fn free_quota(dfs: &Dfs) -> Result<()> {
-    dfs.on_all(|client| async move {
-        client.await_replaced().await?;
-        client.send_queued().await?;
-        client.report_closed_now().await;
-        Ok(())
-    })
-    .await
-}
-
-/// How much of the usage of each of these directories with a quota their users' snapshots hold.
-///
-/// # Errors
-/// Those of any request to the leader.
-pub async fn snapshot_bytes(dfs: &Dfs, directories: &[InodeId]) -> Result<Vec<u64>> {
-    let mut all = Vec::new();
-    let runs = directories.chunk_by(|a, b| GroupId::of_inode(*a) == GroupId::of_inode(*b));
-    let pages: Vec<_> = runs.flat_map(|run| run.chunks(QUOTA_DIRECTORIES_MAX)).collect();
-    for page in pages {
-        let request = QuotaRequest::SnapshotBytes { directories: page.to_vec() };
-        match dfs.at(page[0]).await?.client.ask_about_quotas(&Caller::ROOT, request).await? {
-            QuotaReply::SnapshotBytes(bytes) if bytes.len() == page.len() => all.extend(bytes),
-            _ => return Err(unexpected_answer("SnapshotBytes")),
-        }
+    /// Waits until the closed files that this client has removed or replaced use no quota.
+    pub async fn await_freed_quota(&self) -> Result<()> {
+        self.on_all(|client| async move {
+            client.await_replaced().await?;
+            client.send_queued().await?;
+            client.report_closed_now().await;
+            Ok(())
+        })
+        .await
     }
-    Ok(all)
+
+    /// How much of the usage of each of these directories with a quota their users' snapshots hold.
+    ///
+    /// # Errors
+    /// Those of any request to the leader.
+    pub async fn snapshot_bytes(&self, directories: &[InodeId]) -> Result<Vec<u64>> {
+        let mut all = Vec::new();
+        let runs = directories.chunk_by(|a, b| GroupId::of_inode(*a) == GroupId::of_inode(*b));
+        let pages: Vec<_> = runs.flat_map(|run| run.chunks(QUOTA_DIRECTORIES_MAX)).collect();
+        for page in pages {
+            let request = QuotaRequest::SnapshotBytes { directories: page.to_vec() };
+            match self.at(page[0]).await?.client.ask_about_quotas(&Caller::ROOT, request).await? {
+                QuotaReply::SnapshotBytes(bytes) if bytes.len() == page.len() => all.extend(bytes),
+                _ => return Err(unexpected_answer("SnapshotBytes")),
+            }
+        }
+        Ok(all)
+    }
+}
+
+impl Admin<'_> {
+    /// Replaces the quota of a directory; the default value removes it. The leader counts a large tree in the background,
+    /// until [`QuotaDomain::counting`] is false. Needs an administrator's certificate.
+    ///
+    /// # Errors
+    /// `NotADirectory` for any other kind of inode.
+    pub async fn set_quota(self, directory: InodeId, quota: Quota) -> Result<()> {
+        self.dfs.at(directory).await?.admin().govern(PolicyRequest::SetQuota { directory, quota }).await
+    }
+
+    /// Replaces a directory's own policy; the default value removes it. Needs an administrator's certificate.
+    /// The junctions below it inherit the policy.
+    ///
+    /// # Errors
+    /// Those of [`Admin::set_quota`], and `InvalidArgument` if the cluster's datanodes cannot fulfil the policy.
+    pub async fn set_policy(self, directory: InodeId, policy: Policy) -> Result<()> {
+        self.dfs.at(directory).await?.admin().govern(PolicyRequest::SetPolicy { directory, policy }).await
+    }
+
+    pub(super) async fn govern(self, request: PolicyRequest) -> Result<()> {
+        let session = self.dfs.client.session(self.dfs.client.deadline()).await?;
+        self.dfs.client.send_queued().await?;
+        self.ask(AdminRequest::Policy(request), ATTEMPT).await?;
+        session.set_has_domains();
+        Ok(())
+    }
+
+    /// Lists every directory that has a quota or a policy, with its path. A restricted key cannot do this.
+    pub async fn quota_domains(self) -> Result<Vec<(Vec<u8>, QuotaDomain)>> {
+        let mut found = self.quota_domains_in_group().await?;
+        let paths = Paths::load(self.dfs, &Caller::ROOT).await?;
+        for group in paths.groups() {
+            let dfs = self.dfs.in_group(group).await?;
+            // The request for the list would wait ten minutes for a leader.
+            dfs.admin().leader().await.map_err(|error| error.context(format!("metadata group {group}")))?;
+            let mut own = dfs.admin().quota_domains_in_group().await?;
+            if !own.is_empty() {
+                let removed = Box::pin(paths.removed(dfs)).await?;
+                own.retain(|(_, quota_domain)| !removed.contains(&quota_domain.directory));
+            }
+            found.extend(own.into_iter().filter_map(|(path, it)| Some((paths.translate(group, &path)?, it))));
+        }
+        found.sort_by(|a, b| a.0.cmp(&b.0));
+        Ok(found)
+    }
+
+    async fn quota_domains_in_group(self) -> Result<Vec<(Vec<u8>, QuotaDomain)>> {
+        let to = "the list of quotas and policies";
+        let page = |from| async move {
+            let reply = self.ask(AdminRequest::Policy(PolicyRequest::List { from }), ATTEMPT).await?;
+            expect_reply!(reply, AdminReply::QuotaDomain(page) => (page.directories, page.next), to)
+        };
+        all_pages(InodeId(0), to, page).await
+    }
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ impl Dfs {
     pub async fn create_nameless(&self, caller: &Caller, dir: InodeId, new: NewFile) -> Result<File> {
         let dfs = self.at(dir).await?;
         let reply = dfs.mutate_at_leader(caller, Op::MakeNameless { directory: dir, new }).await?;
-        super::temporary::nameless_file(dfs, caller, reply, OpenMode::READ_WRITE)
+        dfs.nameless_file(caller, reply, OpenMode::READ_WRITE)
     }
 
     /// Flushes a file from [`Dfs::create_nameless`]. One atomic command then checks `condition`, sets up to 64 extended
@@ -45,7 +45,7 @@ impl Dfs {
         condition: Condition,
         xattrs: Vec<(XattrName, XattrValue)>,
     ) -> Result<Attr> {
-        publish_qualified(self, caller, file, (parent, name), (condition, None), xattrs, None).await
+        self.publish_qualified(caller, file, (parent, name), (condition, None), xattrs, None).await
     }
 
     /// Like [`Dfs::unlink`], but only if the name refers to `inode` and that has this [`Attr::version`].
@@ -90,66 +90,66 @@ impl Dfs {
         let reply = self.mutate_at_leader(caller, op).await?;
         expect_reply!(reply, OpReply::Attr(attr) => self.client.merged(attr), "a change of a file")
     }
-}
 
-/// Like [`publish_qualified`] for the first file. The same command publishes and protects the second, which must be flushed.
-pub async fn publish_locked(
-    dfs: &Dfs,
-    caller: &Caller,
-    [file, copy]: [&File; 2],
-    place: (InodeId, &Name),
-    condition: (Condition, Option<FilePermissions>),
-    xattrs: Vec<(XattrName, XattrValue)>,
-    locked: LockedCopy,
-) -> Result<Attr> {
-    let qualifier = Some(Qualifier::LockedCopy(Box::new(locked)));
-    let attr = publish_qualified(dfs, caller, file, place, condition, xattrs, qualifier).await?;
-    copy.handle.file.inner.lock().nameless = false;
-    Ok(attr)
-}
-
-/// Removes a file of a bucket. It fails with `Stale` if the bucket has versioning.
-pub async fn unlink_unversioned(
-    dfs: &Dfs,
-    caller: &Caller,
-    bucket: InodeId,
-    (parent, name): (InodeId, &Name),
-    condition: Condition,
-) -> Result<()> {
-    let dfs = dfs.at(parent).await?;
-    let op = Op::UnlinkIf { parent, name: name.clone(), condition, skip_trash: false };
-    let reply = dfs.client.mutate_qualified(caller, op, Some(Qualifier::Unversioned { bucket })).await?;
-    let OpReply::Removed { inode } = reply else { return Err(unexpected_answer("UnlinkIf")) };
-    dfs.client.free_quota(parent, inode.as_ref()).await;
-    Ok(())
-}
-
-/// As [`Dfs::publish`], with a qualifier. It fails with `Exists` if it would replace a file with other permissions than
-/// the expected ones.
-pub async fn publish_qualified(
-    dfs: &Dfs,
-    caller: &Caller,
-    file: &File,
-    (parent, name): (InodeId, &Name),
-    (condition, expected): (Condition, Option<FilePermissions>),
-    xattrs: Vec<(XattrName, XattrValue)>,
-    qualifier: Option<Qualifier>,
-) -> Result<Attr> {
-    let dfs = dfs.at_both(file.inode(), parent).await?;
-    let sizes = xattrs.iter().map(|(name, value)| name.as_bytes().len() + value.as_bytes().len() + XATTR_OVERHEAD);
-    if sizes.sum::<usize>() > XATTRS_MAX {
-        return Err(Error::new(ErrorKind::TooBig, format!("the extended attributes exceed {XATTRS_MAX} bytes")));
+    /// Like [`Dfs::publish_qualified`] for the first file. The same command publishes and protects the second, which must be flushed.
+    pub async fn publish_locked(
+        &self,
+        caller: &Caller,
+        [file, copy]: [&File; 2],
+        place: (InodeId, &Name),
+        condition: (Condition, Option<FilePermissions>),
+        xattrs: Vec<(XattrName, XattrValue)>,
+        locked: LockedCopy,
+    ) -> Result<Attr> {
+        let qualifier = Some(Qualifier::LockedCopy(Box::new(locked)));
+        let attr = self.publish_qualified(caller, file, place, condition, xattrs, qualifier).await?;
+        copy.handle.file.inner.lock().nameless = false;
+        Ok(attr)
     }
-    file.flush().await?;
-    let (inode, name) = (file.inode(), name.clone());
-    let op = Op::Publish { inode, parent, name, condition, xattrs, expected: expected.map(Box::new) };
-    let attr = match qualifier {
-        Some(_) => match dfs.client.mutate_qualified(caller, op, qualifier).await? {
-            OpReply::Attr(attr) => dfs.client.merged(attr),
-            _ => return Err(unexpected_answer("Publish")),
-        },
-        None => dfs.attr_at_leader(caller, op).await?,
-    };
-    file.handle.file.inner.lock().nameless = false;
-    Ok(attr)
+
+    /// Removes a file of a bucket. It fails with `Stale` if the bucket has versioning.
+    pub async fn unlink_unversioned(
+        &self,
+        caller: &Caller,
+        bucket: InodeId,
+        (parent, name): (InodeId, &Name),
+        condition: Condition,
+    ) -> Result<()> {
+        let dfs = self.at(parent).await?;
+        let op = Op::UnlinkIf { parent, name: name.clone(), condition, skip_trash: false };
+        let reply = dfs.client.mutate_qualified(caller, op, Some(Qualifier::Unversioned { bucket })).await?;
+        let OpReply::Removed { inode } = reply else { return Err(unexpected_answer("UnlinkIf")) };
+        dfs.client.free_quota(parent, inode.as_ref()).await;
+        Ok(())
+    }
+
+    /// As [`Dfs::publish`], with a qualifier. It fails with `Exists` if it would replace a file with other permissions than
+    /// the expected ones.
+    pub async fn publish_qualified(
+        &self,
+        caller: &Caller,
+        file: &File,
+        (parent, name): (InodeId, &Name),
+        (condition, expected): (Condition, Option<FilePermissions>),
+        xattrs: Vec<(XattrName, XattrValue)>,
+        qualifier: Option<Qualifier>,
+    ) -> Result<Attr> {
+        let dfs = self.at_both(file.inode(), parent).await?;
+        let sizes = xattrs.iter().map(|(name, value)| name.as_bytes().len() + value.as_bytes().len() + XATTR_OVERHEAD);
+        if sizes.sum::<usize>() > XATTRS_MAX {
+            return Err(Error::new(ErrorKind::TooBig, format!("the extended attributes exceed {XATTRS_MAX} bytes")));
+        }
+        file.flush().await?;
+        let (inode, name) = (file.inode(), name.clone());
+        let op = Op::Publish { inode, parent, name, condition, xattrs, expected: expected.map(Box::new) };
+        let attr = match qualifier {
+            Some(_) => match dfs.client.mutate_qualified(caller, op, qualifier).await? {
+                OpReply::Attr(attr) => dfs.client.merged(attr),
+                _ => return Err(unexpected_answer("Publish")),
+            },
+            None => dfs.attr_at_leader(caller, op).await?,
+        };
+        file.handle.file.inner.lock().nameless = false;
+        Ok(attr)
+    }
 }

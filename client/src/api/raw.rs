@@ -42,30 +42,31 @@ impl Dfs {
     pub fn uses_write_behind(&self) -> bool {
         self.client.delegated.is_wanted()
     }
-}
 
-/// Gives `file` the content of `want`. Unlike `File::copy_from`, this shares even short ranges.
-pub async fn fill(dfs: &Dfs, caller: &Caller, file: &File, want: &Attr) -> Result<()> {
-    let source = dfs.open(caller, want.inode, OpenMode::READ).await?;
-    if file.attr().size_bytes > want.size_bytes {
-        file.set_size(want.size_bytes).await?;
-    }
-    let mut at = 0;
-    while at < want.size_bytes {
-        let (from, to, left) = (&source.handle, &file.handle.file, want.size_bytes - at);
-        let done = match file.handle.client.share(caller, from, at, to, at, left).await? {
-            0 => file.copy_from(caller, &source, at, at, left).await?,
-            shared => shared,
-        };
-        if done == 0 {
-            break;
+    /// Gives `file` the content of `want`. Unlike `File::copy_from`, this shares even short ranges.
+    pub async fn share_content(&self, caller: &Caller, file: &File, want: &Attr) -> Result<()> {
+        let source = self.open(caller, want.inode, OpenMode::READ).await?;
+        if file.attr().size_bytes > want.size_bytes {
+            file.set_size(want.size_bytes).await?;
         }
-        at += done;
+        let mut at = 0;
+        while at < want.size_bytes {
+            let (from, to, left) = (&source.handle, &file.handle.file, want.size_bytes - at);
+            let done = match file.handle.client.share(caller, from, at, to, at, left).await? {
+                0 => file.copy_from(caller, &source, at, at, left).await?,
+                shared => shared,
+            };
+            if done == 0 {
+                break;
+            }
+            at += done;
+        }
+        // Only the clone of a single file has a source that can change.
+        let is_same =
+            want.inode.snapshot().is_some() || self.getattr(caller, want.inode).await?.version == want.version;
+        if at < want.size_bytes || !is_same {
+            return Err(Error::new(ErrorKind::Exists, "the source has changed during the copy"));
+        }
+        file.flush().await
     }
-    // Only the clone of a single file has a source that can change.
-    let is_same = want.inode.snapshot().is_some() || dfs.getattr(caller, want.inode).await?.version == want.version;
-    if at < want.size_bytes || !is_same {
-        return Err(Error::new(ErrorKind::Exists, "the source has changed during the copy"));
-    }
-    file.flush().await
 }

@@ -12,7 +12,6 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::api::dfs::Dfs;
-use crate::api::groups::{of_key, others, removed};
 use crate::api::junctions::Sources;
 use crate::boxed::Boxed;
 use crate::config::{ClusterConfig, NodeAddr, group_of};
@@ -59,7 +58,8 @@ fn watch_removals(client: Weak<Client>, router: Weak<Router>) -> Boxed<'static, 
         loop {
             tokio::time::sleep(REMOVAL_POLL).await;
             let Some((client, router)) = client.upgrade().zip(router.upgrade()) else { return };
-            for group in removed(&Dfs { client, router: None }).await.unwrap_or_default() {
+            let first = Dfs { client, router: None };
+            for group in first.removed_groups().await.unwrap_or_default() {
                 router.removed[group.index()].store(true, Ordering::Relaxed);
             }
         }
@@ -173,8 +173,8 @@ impl Dfs {
     /// its range, this client stops routing.
     pub(crate) async fn list_groups(&self, beyond: Option<InodeId>) -> Result<Vec<ClusterConfig>> {
         let Some(router) = self.routing() else { return Ok(Vec::new()) };
-        let groups = others(self).await?;
-        if !groups.is_empty() || beyond.is_some() && !Box::pin(removed(self)).await?.is_empty() {
+        let groups = self.other_groups().await?;
+        if !groups.is_empty() || beyond.is_some() && !Box::pin(self.removed_groups()).await?.is_empty() {
             router.has_groups.store(true, Ordering::Relaxed);
         } else if let Some(inode) = beyond
             && self.client.getattr(&Caller::ROOT, inode).await.is_ok()
@@ -227,7 +227,7 @@ impl Dfs {
     /// This group, and the others in which the key can reach anything.
     pub async fn all_groups(&self) -> Result<Vec<&Dfs>> {
         let others = if self.is_routing() && self.is_confined().await? {
-            Box::pin(of_key(self)).await?
+            Box::pin(self.groups_of_key()).await?
         } else {
             Box::pin(self.list_groups(None)).await?
         };

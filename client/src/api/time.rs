@@ -6,7 +6,6 @@ use dfs_proto::Timestamp;
 use dfs_proto::msg::calls;
 
 use crate::api::dfs::Dfs;
-use crate::api::leader::ask_leader;
 use crate::error::Result;
 
 /// Clocks that differ by no more than this agree, as they do for the leader.
@@ -24,7 +23,7 @@ pub struct ClusterTime {
 impl ClusterTime {
     /// Asks the leader.
     pub async fn read(dfs: &Dfs) -> Result<ClusterTime> {
-        let (now, agreed) = ask_leader(dfs, calls::Time).await?;
+        let (now, agreed) = dfs.ask_leader(calls::Time).await?;
         Ok(ClusterTime { now, agreed })
     }
 

@@ -11,7 +11,7 @@ use dfs_rpc::RpcError;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
-use crate::api::dfs::Dfs;
+use crate::api::admin::Admin;
 use crate::error::{Error, Result, unexpected_answer};
 
 /// A namenode asks the other namenodes before it answers.
@@ -20,14 +20,14 @@ const STATUS: Duration = Duration::from_secs(3);
 /// The leader asks the other namenodes first.
 const FINALIZE: Duration = Duration::from_secs(30);
 
-impl Dfs {
+impl Admin<'_> {
     /// Returns which release each process runs. The answer is the leader's or, if the leader runs the previous release
     /// or does not respond, that of another namenode. `None` means that all responding namenodes run the previous release.
     ///
     /// # Errors
     /// `Unavailable` or `Timeout` if no namenode responds within 3 s.
-    pub async fn upgrade_status(&self) -> Result<Option<UpgradeStatus>> {
-        let (group, request) = (&self.client.group, &AdminRequest::Upgrade(UpgradeRequest::Status));
+    pub async fn upgrade_status(self) -> Result<Option<UpgradeStatus>> {
+        let (group, request) = (&self.dfs.client.group, &AdminRequest::Upgrade(UpgradeRequest::Status));
         let ask = |index| async move {
             let reply = group.ask(index, request, STATUS).await?;
             // The previous release reports on the upgrade to itself, and calls itself current.
@@ -60,7 +60,7 @@ impl Dfs {
     /// # Errors
     /// `InvalidArgument` names the nodes and sessions that run the previous release or do not respond. `NotSupported`
     /// means that the namenode which the client asked runs the previous release.
-    pub async fn finalize_upgrade(&self) -> Result<()> {
+    pub async fn finalize_upgrade(self) -> Result<()> {
         // A leader of the previous release would finalize the upgrade to itself, and report success.
         let is_old = |process: &Process| {
             process.kind == ProcessKind::Namenode && process.program.release == Some(Release::Previous)
@@ -68,15 +68,15 @@ impl Dfs {
         if self.upgrade_status().await?.is_none_or(|status| !status.leading && status.pending.iter().any(is_old)) {
             return Err(Error::new(ErrorKind::NotSupported, "a namenode runs the previous release; upgrade it first"));
         }
-        self.admin(AdminRequest::Upgrade(UpgradeRequest::Finalize), FINALIZE).await.map(|_| ())
+        self.ask(AdminRequest::Upgrade(UpgradeRequest::Finalize), FINALIZE).await.map(|_| ())
     }
-}
 
-/// The version of the cluster's rows, for the header of a backup that has begun.
-///
-/// # Errors
-/// Those of [`Dfs::upgrade_status`].
-pub async fn state_version(dfs: &Dfs) -> Result<u32> {
-    let is_finalized = dfs.upgrade_status().await?.is_some_and(|status| status.finalized);
-    Ok(if is_finalized { STATE_VERSION } else { PREVIOUS_STATE_VERSION })
+    /// The version of the cluster's rows, for the header of a backup that has begun.
+    ///
+    /// # Errors
+    /// Those of [`Admin::upgrade_status`].
+    pub async fn state_version(self) -> Result<u32> {
+        let is_finalized = self.upgrade_status().await?.is_some_and(|status| status.finalized);
+        Ok(if is_finalized { STATE_VERSION } else { PREVIOUS_STATE_VERSION })
+    }
 }

@@ -47,7 +47,7 @@ pub fn join(names: &[Name]) -> Vec<u8> {
 }
 
 /// Fails with a message unless `word` names this cluster. Returns whether it does so by the bare name or host of a
-/// namenode, in which case the caller must also ask [`ambiguous_node`].
+/// namenode, in which case the caller must also ask [`Dfs::ambiguous_url_node`].
 pub async fn names_node(config: &ClusterConfig, word: &str) -> std::result::Result<bool, String> {
     let id = config.cluster.to_string();
     if word.len() >= ID_DIGITS_MIN && id.starts_with(&word.to_ascii_lowercase()) {
@@ -71,28 +71,39 @@ pub async fn names_node(config: &ClusterConfig, word: &str) -> std::result::Resu
     Err(format!("`dfs://{word}` does not name this cluster, which is dfs://{}", &id[..ID_DIGITS_MIN]))
 }
 
-/// A message if the root has an entry with the name of the namenode `word`.
-pub async fn ambiguous_node(dfs: &Dfs, caller: &Caller, word: &str) -> Result<Option<String>> {
-    let kind = kind_at(dfs, caller, &names(word.as_bytes())?).await?;
-    Ok(kind.map(|_| format!("`dfs://{word}` is ambiguous: it names a namenode, and /{word} exists")))
-}
+impl Dfs {
+    /// A message if the root has an entry with the name of the namenode `word`.
+    pub async fn ambiguous_url_node(&self, caller: &Caller, word: &str) -> Result<Option<String>> {
+        let kind = self.kind_at(caller, &names(word.as_bytes())?).await?;
+        Ok(kind.map(|_| format!("`dfs://{word}` is ambiguous: it names a namenode, and /{word} exists")))
+    }
 
-/// Whether [`ambiguous_dots`] has to contact the cluster.
-pub fn has_dots(path: &[u8]) -> bool {
-    before_dots(path).next().is_some()
-}
+    /// A message if `..` follows a symbolic link in the path.
+    pub async fn ambiguous_path_dots(&self, caller: &Caller, path: &[u8]) -> Result<Option<String>> {
+        for prefix in before_dots(path) {
+            let names = names(prefix)?;
+            if self.kind_at(caller, &names).await? == Some(FileKind::Symlink) {
+                let link = names.iter().map(Name::to_string).collect::<Vec<_>>().join("/");
+                let path = String::from_utf8_lossy(path);
+                return Ok(Some(format!("{path} is ambiguous: `..` follows the symbolic link /{link}")));
+            }
+        }
+        Ok(None)
+    }
 
-/// A message if `..` follows a symbolic link in the path.
-pub async fn ambiguous_dots(dfs: &Dfs, caller: &Caller, path: &[u8]) -> Result<Option<String>> {
-    for prefix in before_dots(path) {
-        let names = names(prefix)?;
-        if kind_at(dfs, caller, &names).await? == Some(FileKind::Symlink) {
-            let link = names.iter().map(Name::to_string).collect::<Vec<_>>().join("/");
-            let path = String::from_utf8_lossy(path);
-            return Ok(Some(format!("{path} is ambiguous: `..` follows the symbolic link /{link}")));
+    /// `None` if the path leads nowhere.
+    async fn kind_at(&self, caller: &Caller, names: &[Name]) -> Result<Option<FileKind>> {
+        match self.resolve_nofollow(caller, join(names)).await {
+            Ok(attr) => Ok(Some(attr.kind)),
+            Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
+            Err(error) => Err(error),
         }
     }
-    Ok(None)
+}
+
+/// Whether [`Dfs::ambiguous_path_dots`] has to contact the cluster.
+pub fn has_dots(path: &[u8]) -> bool {
+    before_dots(path).next().is_some()
 }
 
 fn split_port(word: &str) -> (&str, Option<u16>) {
@@ -105,15 +116,6 @@ fn before_dots(text: &[u8]) -> impl Iterator<Item = &[u8]> {
     let is_dots =
         move |at: &usize| text[*at..].starts_with(b"/..") && text.get(at + 3).is_none_or(|next| *next == b'/');
     (1..text.len()).filter(is_dots).map(move |at| &text[..at])
-}
-
-/// `None` if the path leads nowhere.
-async fn kind_at(dfs: &Dfs, caller: &Caller, names: &[Name]) -> Result<Option<FileKind>> {
-    match dfs.resolve_nofollow(caller, join(names)).await {
-        Ok(attr) => Ok(Some(attr.kind)),
-        Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
-        Err(error) => Err(error),
-    }
 }
 
 #[cfg(test)]

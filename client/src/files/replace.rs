@@ -13,7 +13,6 @@ use super::apply;
 use super::keep::{self, Access, Model, Powers, Step};
 use crate::api::dfs::Dfs;
 use crate::api::file::File;
-use crate::api::publish::publish_qualified;
 use crate::error::{Error, Result, Tolerate, expect_reply};
 
 /// How often a replacement starts again because another client has changed the old file.
@@ -172,7 +171,7 @@ impl Replacement {
         let qualifier = Qualifier::Replace { expected: None, keeps_young: self.authority == Authority::User };
         let qualifier = (condition.0 != Condition::Absent).then_some(qualifier);
         let qualifier = self.unversioned.map(|bucket| Qualifier::Unversioned { bucket }).or(qualifier);
-        publish_qualified(&self.dfs, &self.caller, file, place, condition, xattrs, qualifier).await
+        self.dfs.publish_qualified(&self.caller, file, place, condition, xattrs, qualifier).await
     }
 }
 

@@ -8,7 +8,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use dfs_client::api::losses::{keep_pending, loss_summary, replay_kept, serve_mount};
 use dfs_client::{Dfs, File, LockOwners, MakeOptions, MountInfo, OpenMode, Options};
 use dfs_proto::msg::locks::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
 use dfs_proto::msg::meta::NewNode;
@@ -65,7 +64,7 @@ impl Mount {
             recovery: Some(recovery.path().to_owned()),
             lock_owners: holds_locks.then(|| Arc::downgrade(&owners)),
         };
-        serve_mount(&dfs, info);
+        dfs.serve_mount(info);
         let mount = Mount { directory: delegated_directory(&dfs).await, dfs, recovery, _owners: owners };
         for file in files {
             mount.write(file, file).await;
@@ -154,7 +153,7 @@ async fn every_kind_of_pending_change_is_stored() {
     names.sort();
     assert_eq!(names, ["link", "patched", "saved", "sub"]);
     let link = dfs.lookup(&ROOT, directory, &name("link")).await.unwrap();
-    assert_eq!((link.mode, link.nlink, loss_summary(dfs)), (0o400, 2, None));
+    assert_eq!((link.mode, link.nlink, dfs.loss_summary()), (0o400, 2, None));
     open.write(0, Bytes::from("l")).await.unwrap();
     open.close().await.unwrap();
     expect(&cluster, &[("patched", "latched")]).await;
@@ -314,7 +313,7 @@ async fn a_replay_stops_at_its_first_conflict_and_the_recovery_folder_has_the_re
     );
     expect(&cluster, &[("saved", "theirs"), ("tmp", "tmp"), ("earlier", "earlier")]).await;
     assert_eq!(mount.kept(), BTreeMap::from([("/mnt/own/later".to_owned(), "later".to_owned())]));
-    assert!(loss_summary(&mount.dfs).unwrap().starts_with("5 acknowledged changes"));
+    assert!(mount.dfs.loss_summary().unwrap().starts_with("5 acknowledged changes"));
 }
 
 #[tokio::test(start_paused = true)]
@@ -332,7 +331,7 @@ async fn a_close_that_waits_during_an_outage_fails_only_after_a_conflict() {
         };
         let bytes = Bytes::from(text);
         let (closed, ()) = tokio::join!(write(&mount.dfs, mount.directory, "new", &bytes), outage);
-        assert_eq!([closed.is_ok(), loss_summary(&mount.dfs).is_none()], [taken == "other"; 2], "{taken}");
+        assert_eq!([closed.is_ok(), mount.dfs.loss_summary().is_none()], [taken == "other"; 2], "{taken}");
         assert_eq!(mount.dfs.sync_names().await.is_ok(), taken == "other", "{taken}");
         expect(&cluster, &[(taken, "theirs")]).await;
         if closed.is_ok() {
@@ -351,7 +350,7 @@ async fn the_next_close_and_the_next_sync_each_report_a_lost_name_once() {
     drop(held);
     write(&cluster.client().await, mount.directory, "out", &Bytes::from("theirs")).await.unwrap();
     *cluster.namenode.unheard.lock() = None;
-    until("the replay has ended", || loss_summary(&mount.dfs).is_some()).await;
+    until("the replay has ended", || mount.dfs.loss_summary().is_some()).await;
 
     assert!(mount.open("DONE").await.settle().await.is_err());
     mount.write("next", "next").await;
@@ -534,15 +533,17 @@ async fn end_with_pending_files(cluster: &Cluster) -> Mount {
     let _held = (cluster.namenode.batches.write().await, cluster.namenode.commits.write().await);
     mount.write("kept", "kept").await;
     mount.write("taken", "ours").await;
-    assert!(keep_pending(&mount.dfs, Some(CREATED)).await.unwrap().starts_with("4 acknowledged changes are kept"));
+    assert!(
+        mount.dfs.keep_pending_changes(Some(CREATED)).await.unwrap().starts_with("4 acknowledged changes are kept")
+    );
     cluster.namenode.expire(cluster.namenode.first_writer());
     mount
 }
 
 async fn mount_again(cluster: &Cluster, earlier: &Mount, mountpoint: &str, created: Timestamp) -> Dfs {
     let (dfs, recovery) = (cluster.client_with(behind()).await, Some(earlier.recovery.path().to_owned()));
-    serve_mount(&dfs, MountInfo { root: InodeId::ROOT, mountpoint: mountpoint.into(), recovery, lock_owners: None });
-    replay_kept(&dfs, created).await;
+    dfs.serve_mount(MountInfo { root: InodeId::ROOT, mountpoint: mountpoint.into(), recovery, lock_owners: None });
+    dfs.replay_kept_changes(created).await;
     dfs.ready().await.unwrap();
     dfs
 }
@@ -555,7 +556,7 @@ async fn the_next_mount_stores_kept_changes_and_reports_those_that_conflict() {
     let dfs = mount_again(&cluster, &earlier, "/mnt", CREATED).await;
     expect(&cluster, &[("kept", "kept"), ("taken", "theirs")]).await;
     assert!(dfs.store_all().await.is_err());
-    assert!(loss_summary(&dfs).unwrap().starts_with("2 acknowledged changes could not be stored"));
+    assert!(dfs.loss_summary().unwrap().starts_with("2 acknowledged changes could not be stored"));
     assert_eq!(fs::read_dir(earlier.recovery.path()).unwrap().count(), 1);
     assert_eq!(earlier.kept(), BTreeMap::from([("/mnt/own/taken".to_owned(), "ours".to_owned())]));
 }

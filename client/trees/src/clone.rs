@@ -114,7 +114,7 @@ pub(crate) async fn remove_temporary(dfs: &Dfs, caller: &Caller, parent: InodeId
         return Ok(());
     };
     // Another user may have given this name to a tree that the caller can delete.
-    if left.uid != dfs_client::api::keys::mapped_caller(dfs, caller).await?.uid || left.mode & 0o077 != 0 {
+    if left.uid != dfs.mapped_caller(caller).await?.uid || left.mode & 0o077 != 0 {
         let error = Error::new(ErrorKind::Exists, format!("`{temporary}` is in the way"));
         return Err(error.with_hint("an interrupted clone may have left it; remove it and try again"));
     }

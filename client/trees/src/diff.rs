@@ -1,6 +1,5 @@
 //! Compares two states of a tree. See CONSISTENCY.md, section 15.3.
 
-use dfs_client::api::history::flush_for;
 use dfs_client::boxed::Boxed;
 use dfs_client::files::entries::Entries;
 use dfs_client::files::keep::Access;
@@ -87,7 +86,7 @@ pub async fn diff(dfs: &Dfs, caller: &Caller, before: InodeId, after: InodeId) -
 
 /// Like [`diff`](crate::diff::diff), and also reports the clients that did not flush.
 pub async fn compare(dfs: &Dfs, caller: &Caller, before: InodeId, after: InodeId) -> Result<Comparison> {
-    let late = flush_for(dfs, caller, Some(before), after).await?;
+    let late = dfs.flush_mounts_for(caller, Some(before), after).await?;
     let is_root = dfs.scope().await?.users.map(caller).uid == 0;
     let purpose = if is_root { Purpose::CompareAsRoot } else { Purpose::Compare };
     let sides = load_sides(dfs, caller, purpose, Some(before), after).await?;

@@ -9,7 +9,6 @@ mod stage;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use dfs_client::api::moved::{ask, find_copy};
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::junctions::JunctionId;
 use dfs_proto::msg::migration::{MigrationReply, MigrationRequest, Survey, Switch};
@@ -17,7 +16,6 @@ use dfs_proto::{Caller, ErrorKind, FileKind, InodeId, Name};
 use tokio::time::{Instant, sleep};
 
 pub use self::plan::Plan;
-use dfs_client::api::junctions::{self, is_junction};
 use dfs_client::error::{expect_reply, unexpected_answer};
 use dfs_client::{Dfs, Error, Result, Tolerate};
 
@@ -77,7 +75,7 @@ impl Migration<'_> {
     /// Changes nothing. The plan is empty if the directory has already moved.
     pub async fn plan(&self) -> Result<Plan> {
         let top = self.directory().await?;
-        if is_junction(self.dfs, top) { Ok(Plan::default()) } else { Ok(Box::pin(self.prepare(top)).await?.0) }
+        if self.dfs.is_junction(top) { Ok(Plan::default()) } else { Ok(Box::pin(self.prepare(top)).await?.0) }
     }
 
     /// Starts or continues the move, and returns what it has carried.
@@ -91,10 +89,10 @@ impl Migration<'_> {
         let top = Stage::find(dfs, found).await?.map_or(found, |stage| stage.top);
         let work = async {
             // After this, no delayed request of a killed command can complete its switch.
-            ask(dfs, MigrationRequest::Resume(top)).await?;
+            dfs.ask_about_migration(MigrationRequest::Resume(top)).await?;
             match self.directory().await? {
-                now if now == top && !is_junction(dfs, now) => Box::pin(self.migrate(top)).await,
-                now if is_junction(dfs, now) => Box::pin(self.finish(top)).await.map(|()| Plan::default()),
+                now if now == top && !dfs.is_junction(now) => Box::pin(self.migrate(top)).await,
+                now if dfs.is_junction(now) => Box::pin(self.finish(top)).await.map(|()| Plan::default()),
                 _ => Err(Error::new(
                     ErrorKind::InvalidArgument,
                     "the directory was replaced, or belongs to another move",
@@ -107,16 +105,16 @@ impl Migration<'_> {
     /// Describes the mounts that seem to use the tree.
     pub async fn mounts(&self) -> Result<Vec<String>> {
         let top = self.directory().await?;
-        if is_junction(self.dfs, top) {
+        if self.dfs.is_junction(top) {
             return Ok(Vec::new());
         }
-        let reply = ask(self.dfs, MigrationRequest::ListMounts(top)).await?;
+        let reply = self.dfs.ask_about_migration(MigrationRequest::ListMounts(top)).await?;
         expect_reply!(reply, MigrationReply::Mounts(mounts) => mounts, "ListMounts")
     }
 
     /// Lets the writers continue at once after `run` has been cancelled.
     pub async fn end_pause(&self) -> Result<()> {
-        ask(self.dfs, MigrationRequest::Resume(self.directory().await?)).await.map(drop)
+        self.dfs.ask_about_migration(MigrationRequest::Resume(self.directory().await?)).await.map(drop)
     }
 
     /// A directory of group 0, or a junction of the wanted group.
@@ -126,7 +124,7 @@ impl Migration<'_> {
         if attr.kind != FileKind::Directory {
             return Err(Error::new(ErrorKind::NotADirectory, "not a directory"));
         }
-        if group.is_first() || group == self.group && is_junction(self.dfs, attr.inode) {
+        if group.is_first() || group == self.group && self.dfs.is_junction(attr.inode) {
             return Ok(attr.inode);
         }
         let text = format!("the directory is in metadata group {group}, and only a tree of group 0 can move");
@@ -168,9 +166,9 @@ impl Migration<'_> {
             plan.require_possible(false)?;
             let began = Instant::now();
             if let Err(error) = Box::pin(self.pause_and_switch(&copier, top, copy)).await {
-                ask(dfs, MigrationRequest::Resume(top)).await?;
+                dfs.ask_about_migration(MigrationRequest::Resume(top)).await?;
                 // Only the reply to the switch may have been lost.
-                if find_copy(dfs, top).await? != Some(copy) {
+                if dfs.find_moved_copy(top).await? != Some(copy) {
                     if error.kind != ErrorKind::WouldBlock || left == 0 || stage.junction(dfs).await?.is_none() {
                         return Err(error);
                     }
@@ -190,7 +188,7 @@ impl Migration<'_> {
     async fn finish(&self, top: InodeId) -> Result<()> {
         let (dfs, copy) = (self.dfs, Stage::find(self.dfs, top).await?.and_then(|stage| stage.copy));
         if let Some(copy) = copy
-            && find_copy(dfs, top).await? == Some(copy)
+            && dfs.find_moved_copy(top).await? == Some(copy)
         {
             if let Some(taken) = Box::pin(protect(dfs, copy)).await.transpose() {
                 (self.report)(Event::Protected(taken));
@@ -218,10 +216,10 @@ impl Migration<'_> {
 
     async fn pause_and_switch(&self, copier: &Copier, top: InodeId, copy: InodeId) -> Result<()> {
         let (dfs, junction) = (self.dfs, JunctionId::of_target(copy).ok_or_else(|| unexpected_answer("a junction"))?);
-        ask(dfs, MigrationRequest::Pause(top)).await?;
+        dfs.ask_about_migration(MigrationRequest::Pause(top)).await?;
         Box::pin(copier.recall()).await?;
         let end = Instant::now() + DRAIN;
-        while let Err(error) = ask(dfs, MigrationRequest::Seal(top)).await {
+        while let Err(error) = dfs.ask_about_migration(MigrationRequest::Seal(top)).await {
             if error.kind != ErrorKind::WouldBlock || Instant::now() >= end {
                 return Err(error);
             }
@@ -231,7 +229,7 @@ impl Migration<'_> {
         let copied = copier.copied().await?;
         self.check(top, &copier.suspects(), Some(copier)).await?.require_possible(false)?;
         let bindings = Box::pin(settings::configure(dfs, top, copy, false)).await?;
-        ask(dfs, MigrationRequest::Switch(Switch { top, junction, copied, bindings })).await.map(drop)
+        dfs.ask_about_migration(MigrationRequest::Switch(Switch { top, junction, copied, bindings })).await.map(drop)
     }
 }
 
@@ -249,10 +247,10 @@ async fn protect(dfs: &Dfs, copy: InodeId) -> Result<Option<()>> {
 
 /// The path of a tree, or that of its junction if it has moved. `None` if it was removed.
 pub async fn present_path(dfs: &Dfs, top: InodeId) -> Result<Option<Vec<u8>>> {
-    let copy = if is_junction(dfs, top) { Some(top) } else { find_copy(dfs, top).await? };
+    let copy = if dfs.is_junction(top) { Some(top) } else { dfs.find_moved_copy(top).await? };
     Ok(match copy {
-        Some(copy) => junctions::list(dfs).await?.into_iter().find(|it| it.target == copy).map(|it| it.path),
-        None => dfs.paths_of(&[top]).await?.pop().flatten(),
+        Some(copy) => dfs.list_junctions().await?.into_iter().find(|it| it.target == copy).map(|it| it.path),
+        None => dfs.admin().paths_of(&[top]).await?.pop().flatten(),
     })
 }
 
@@ -273,7 +271,7 @@ pub async fn abort(dfs: &Dfs, directory: InodeId) -> Result<()> {
             .with_hint("repeat the move without `--abort` to complete it"));
     }
     let work = async {
-        ask(dfs, MigrationRequest::Resume(stage.top)).await?;
+        dfs.ask_about_migration(MigrationRequest::Resume(stage.top)).await?;
         if let Some(copy) = stage.junction(dfs).await? {
             Copier::new(dfs, stage.top, copy, Suspects::default()).require_disposable().await?;
             stage.remove_junction(dfs).await?;
@@ -296,6 +294,6 @@ async fn clean_up(dfs: &Dfs, top: InodeId) -> Result<()> {
 }
 
 pub(crate) async fn survey(dfs: &Dfs, top: InodeId) -> Result<Survey> {
-    let reply = ask(dfs.at(top).await?, MigrationRequest::Survey(top)).await?;
+    let reply = dfs.at(top).await?.ask_about_migration(MigrationRequest::Survey(top)).await?;
     expect_reply!(reply, MigrationReply::Survey(survey) => survey, "Survey")
 }

@@ -6,8 +6,6 @@
 use std::collections::{HashMap, HashSet};
 use std::pin::pin;
 
-use dfs_client::api::history::{flush_for, protection};
-use dfs_client::api::{groups, junctions};
 use dfs_client::files::replace::rename_over;
 use dfs_client::files::reserved::{Purpose, S3_TIME, is_secret_xattr};
 use dfs_client::{Dfs, Error, MakeOptions, RemoveOptions, Result, Tolerate};
@@ -44,8 +42,8 @@ pub struct Move<'a> {
 
 /// Whether the two directories are in different groups. A rename after this call checks the junctions that it moves.
 pub async fn crosses_groups(dfs: &Dfs, from: InodeId, to: InodeId) -> Result<bool> {
-    groups::refresh(dfs).await?;
-    Ok(groups::of_inode(dfs, from).await? != groups::of_inode(dfs, to).await?)
+    dfs.detect_groups().await?;
+    Ok(dfs.group_of_inode(from).await? != dfs.group_of_inode(to).await?)
 }
 
 fn refusal(path: &[u8], reason: &str) -> Error {
@@ -101,12 +99,13 @@ impl Move<'_> {
     async fn list(&self) -> Result<Side> {
         let Move { dfs, caller, from, .. } = *self;
         let top = dfs.lookup(caller, from.0, from.1).await?;
-        if junctions::is_junction(dfs, top.inode)
-            || (top.kind == FileKind::Directory && !junctions::below(dfs, &Caller::ROOT, top.inode).await?.is_empty())
+        if dfs.is_junction(top.inode)
+            || (top.kind == FileKind::Directory
+                && !dfs.list_junctions_below(&Caller::ROOT, top.inode).await?.is_empty())
         {
             return Err(refusal(b"", "is or contains a junction, which must stay in a directory of group 0"));
         }
-        if flush_for(dfs, caller, None, top.inode).await? > 0 {
+        if dfs.flush_mounts_for(caller, None, top.inode).await? > 0 {
             return Err(Error::new(
                 ErrorKind::WouldBlock,
                 "a client that may have changed the source did not flush in time",
@@ -131,7 +130,7 @@ impl Move<'_> {
         if parent.mode & STICKY != 0 && ![0, parent.uid, top.uid].contains(&caller.uid) {
             return Err(Error::new(ErrorKind::NotPermitted, "operation not permitted"));
         }
-        if !protection::of_files(dfs, caller, &[top.inode]).await?.is_empty() {
+        if !dfs.file_protections(caller, &[top.inode]).await?.is_empty() {
             return Err(Error::new(ErrorKind::NotPermitted, "a lock or a hold forbids the removal of the source"));
         }
         if top.kind == FileKind::Directory {
@@ -161,10 +160,11 @@ impl Move<'_> {
     }
 
     async fn check_settings(&self, source: &Side) -> Result<()> {
-        let group = groups::handle_at(self.dfs, self.from.0).await?;
-        let quota_domains = group.quota_domains().await?.into_iter().map(|(_, quota_domains)| quota_domains.directory);
+        let group = self.dfs.group_handle_at(self.from.0).await?;
+        let quota_domains =
+            group.admin().quota_domains().await?.into_iter().map(|(_, quota_domains)| quota_domains.directory);
         let scheduled = group.schedules(&Caller::ROOT).await?.into_iter().map(|schedule| schedule.directory);
-        let (keys, revoked) = (self.dfs.keys().await?, self.dfs.revoked_keys().await?);
+        let (keys, revoked) = (self.dfs.admin().keys().await?, self.dfs.admin().revoked_keys().await?);
         let subtrees = keys.iter().filter(|key| !revoked.contains(&key.id)).filter_map(|key| key.scope.subtree);
         let bound: HashSet<_> = quota_domains.chain(scheduled).chain(subtrees).collect();
         match source.entries.values().find(|entry| bound.contains(&entry.attr.inode)) {

@@ -14,7 +14,7 @@ pub async fn changed_ranges(dfs: &Dfs, before: &Attr, after: &Attr) -> Result<Ve
     if is_same_version(before, after) {
         return Ok(Vec::new());
     }
-    let (old, new) = (dfs.file_info(before.inode).await?, dfs.file_info(after.inode).await?);
+    let (old, new) = (dfs.admin().file_info(before.inode).await?, dfs.admin().file_info(after.inode).await?);
     Ok(differing(&old.extents, &new.extents, after.size_bytes))
 }
 

@@ -16,8 +16,6 @@ mod steps;
 
 use std::collections::{BTreeSet, HashMap};
 
-use dfs_client::api::announced::announced;
-use dfs_client::api::history::flush_for;
 use dfs_client::boxed::Boxed;
 use dfs_client::files::reserved::{Purpose, Reserved};
 use dfs_client::{Dfs, Error, Result, Tolerate};
@@ -204,7 +202,7 @@ impl Restore {
     ) -> Boxed<'a, Result<Restore>> {
         Box::pin(async move {
             let caller = Restore::planning_caller(dfs, caller).await?;
-            let late = flush_for(dfs, &caller, current, source).await?;
+            let late = dfs.flush_mounts_for(&caller, current, source).await?;
             let mut sides = load_sides(dfs, &caller, purpose, current, source).await?;
             match_by_name(dfs, &caller, purpose, &mut sides).await?;
             if purpose != Purpose::Copy {
@@ -220,7 +218,7 @@ impl Restore {
         if dfs.uses_write_behind() {
             return Err(Error::new(ErrorKind::NotSupported, "this operation needs a client without `write_behind`"));
         }
-        dfs_client::api::keys::mapped_caller(dfs, caller).await
+        dfs.mapped_caller(caller).await
     }
 
     async fn of_sides(
@@ -330,7 +328,7 @@ impl Restore {
     /// # Errors
     /// `Exists` or `NotEmpty` if it would overwrite or remove what another client has changed since [`Restore::backup`].
     pub async fn run(self) -> Result<Restored> {
-        announced(&self.dfs, self.directories_to_lock(), Box::pin(self.run_steps())).await
+        self.dfs.with_restore_lock(self.directories_to_lock(), Box::pin(self.run_steps())).await
     }
 
     async fn run_steps(&self) -> Result<Restored> {

@@ -32,7 +32,7 @@ pub async fn run(context: &Context, verb: Verb, again: &dyn Fn() -> Result<Verb>
             // Some requests would wait ten minutes for a leader.
             if coverage == Coverage::Each {
                 let options = Options { op_deadline: cluster_status::DEADLINE, ..Options::default() };
-                Dfs::connect(&own.config()?, options).await?.leader().await?;
+                Dfs::connect(&own.config()?, options).await?.admin().leader().await?;
             }
             Box::pin(again()?.run(&own)).await
         };

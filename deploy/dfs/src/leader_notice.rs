@@ -33,7 +33,7 @@ pub async fn announce_outages(context: &Context) -> Infallible {
         // A task of its own, because the command may block this one, for example on a full pipe.
         let dfs = dfs.clone();
         let mut probe = tokio::spawn(async move {
-            while dfs.leader().await.is_err() {
+            while dfs.admin().leader().await.is_err() {
                 sleep(BETWEEN_PROBES).await
             }
         });

@@ -67,7 +67,7 @@ pub async fn make(context: &Context, repository: &Repository, dir: &Path) -> Res
 
 async fn is_running(dir: &Path) -> bool {
     let Ok(config) = load_config(&dir.join("cluster.toml")) else { return false };
-    let ask = async { Dfs::connect(&config, Options::default()).await?.revoked_keys().await };
+    let ask = async { Dfs::connect(&config, Options::default()).await?.admin().revoked_keys().await };
     tokio::time::timeout(PROBE_DEADLINE, Box::pin(ask)).await.is_ok_and(|answer| answer.is_ok())
 }
 

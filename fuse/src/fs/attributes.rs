@@ -1,8 +1,6 @@
 //! Attributes of inodes and of the whole file system.
 
-use dfs_client::api::kernel_cache::only_permissions;
-use dfs_client::api::locks::sync_changes;
-use dfs_client::api::tokens::{self, Use};
+use dfs_client::api::tokens::Use;
 use dfs_client::{Error, File, Space};
 use dfs_proto::attr::mode_bits::{SET_GID, SET_ID_BITS, SET_UID};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, SetAttr};
@@ -28,7 +26,7 @@ impl Fs {
         // Otherwise a read of data that was lost in a crash would find the end of the file, and no error.
         handle.map_or(Ok(()), |handle| self.handles.require_intact(handle))?;
         // The kernel uses the same request for `stat` and for its permission checks.
-        if let Some(attr) = only_permissions(&self.dfs, inode).filter(|_| who.only_resolves_paths()) {
+        if let Some(attr) = self.dfs.cached_permissions(inode).filter(|_| who.only_resolves_paths()) {
             return Ok(attr);
         }
         // The kernel names a handle only if it needs the size for a read or a seek.
@@ -37,7 +35,7 @@ impl Fs {
                 let _pinned = self.pin(inode, Use::Size).await?;
                 self.dfs.getattr(&who.caller(), inode).await
             }
-            None => tokens::stat(&self.dfs, &who.caller(), inode).await,
+            None => self.dfs.getattr_coherent(&who.caller(), inode).await,
         };
         match found {
             Err(error) if dfs_client::api::moved::has_moved(&error) => Err(Errno::STALE),
@@ -200,7 +198,7 @@ impl Fs {
     /// so that call waits for the queued changes. It leaves the report of a loss to the next sync.
     pub async fn statfs(&self, who: Requester, inode: InodeId) -> Result<Space, Errno> {
         if inode == self.root.get() {
-            let _ = Box::pin(sync_changes(&self.dfs, |_| false)).await;
+            let _ = Box::pin(self.dfs.sync_changes(|_| false)).await;
         }
         Ok(self.dfs.space_of(&who.caller(), inode).await?)
     }

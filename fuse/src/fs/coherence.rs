@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 
 use dfs_client::File;
-use dfs_client::api::tokens::{self, KernelFiles, Pinned, Use};
+use dfs_client::api::tokens::{KernelFiles, Pinned, Use};
 use dfs_proto::{ErrorKind, InodeId};
 use futures::future::BoxFuture;
 
@@ -37,11 +37,11 @@ impl KernelFiles for Kernel {
 impl Fs {
     /// Called once, when the session starts.
     pub fn start_tokens(self: &Arc<Self>) {
-        tokens::start(&self.dfs, Arc::new(Kernel(Arc::downgrade(self))));
+        self.dfs.use_tokens(Arc::new(Kernel(Arc::downgrade(self))));
     }
 
     pub(super) async fn pin(&self, inode: InodeId, call: Use) -> Result<Pinned, Errno> {
-        Ok(tokens::pin(&self.dfs, inode, call).await?)
+        Ok(self.dfs.pin_token(inode, call).await?)
     }
 
     /// For the pages of a mapping. A release may be waiting for them, so they do not wait for it.
@@ -60,7 +60,7 @@ impl Fs {
             pinned = self.pin(inode, call) => Some(pinned?),
             () = self.page_locks.await_release(inode) => None,
         };
-        match tokens::require_fresh(&self.dfs, inode, pages).await {
+        match self.dfs.require_fresh_pages(inode, pages).await {
             // The lock has kept other mounts out, and the check can mistake this mount's own commit for theirs. SQLite and LMDB
             // never sync their shared tables, so they would continue with old contents.
             Err(error) if error.kind == ErrorKind::Stale && self.locks.are_reclaimed(inode) => {}
@@ -73,7 +73,7 @@ impl Fs {
         if pinned.is_none() {
             // This makes the other mounts drop these pages.
             let (dfs, file) = (self.dfs.clone(), file.clone());
-            tokio::spawn(async move { drop(tokens::pin(&dfs, file.inode(), call).await) });
+            tokio::spawn(async move { drop(dfs.pin_token(file.inode(), call).await) });
         }
         Ok(pinned.unwrap_or_default())
     }
@@ -89,7 +89,7 @@ impl Fs {
 
     /// Another mount may have buffered writes that the version of a newly opened file does not show.
     pub(super) async fn distrust_cache_if_shared(&self, inode: InodeId) {
-        if !tokens::has_token(&self.dfs, inode, Use::READ_ALL) {
+        if !self.dfs.has_token(inode, Use::READ_ALL) {
             self.open_inodes.changed(inode);
             self.dfs.invalidate(inode).await;
         }

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use dfs_client::api::junctions;
 use dfs_client::api::moved::is_removed;
-use dfs_client::api::{groups, junctions};
 use dfs_client::files::entries::classify;
 use dfs_client::files::reserved::Purpose;
 use dfs_client::{Dfs, Error, Mark};
@@ -190,7 +190,7 @@ impl Fs {
             attr: None,
         };
         let Some(asked) = asked else { return Ok(Some(listed)) };
-        if entry.attr.is_none() && junctions::is_junction(&self.dfs, entry.inode) {
+        if entry.attr.is_none() && self.dfs.is_junction(entry.inode) {
             // Its group is silent or refuses the key. These attributes get no TTL, so each use of the entry reports that.
             // Another birth time would make the kernel discard the inode that programs are using.
             let crtime = self.known.removed_directory(entry.inode).map(|last| last.crtime).unwrap_or_default();
@@ -255,7 +255,7 @@ impl Page {
         let asked = Some(dfs.mark());
         // A mount of a junction does not show its parent, so it need not depend on group 0.
         let is_inside = inode == root && !GroupId::of_inode(root).is_first();
-        let dfs = if is_inside { &groups::handle_at(dfs, root).await? } else { dfs };
+        let dfs = if is_inside { &dfs.group_handle_at(root).await? } else { dfs };
         let content = dfs.read_dir(caller, inode, after, PAGE_ENTRIES, attrs).await?;
         Ok(Page { after, attrs, asked, content })
     }

@@ -5,9 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use dfs_client::api::file::content_tag;
-use dfs_client::api::restart::{SavedHandle, restore_handle, save_handle};
-use dfs_client::api::temporary;
+use dfs_client::api::restart::SavedHandle;
 use dfs_client::api::tokens::Use;
 use dfs_client::{Dfs, File, MakeOptions, NewFile, OpenMode};
 use dfs_proto::msg::meta::NewNode;
@@ -138,7 +136,7 @@ impl Fs {
         flags: i32,
     ) -> Result<(Attr, Opened), Errno> {
         let new = NewFile { mode, umask, replication: None };
-        let file = match temporary::create(&self.dfs, &who.caller(), parent, new, open_mode(flags)?).await {
+        let file = match self.dfs.create_temporary(&who.caller(), parent, new, open_mode(flags)?).await {
             // Programs then create a named file, for which the kernel's decision counts.
             Err(error) if is_refusal(&error) && self.kernel_decides(who) => return Err(Errno::NOT_SUPPORTED),
             created => created.map_err(|error| self.in_directory(parent, error))?,
@@ -175,14 +173,14 @@ impl Fs {
     }
 
     pub(super) fn restore_file(&self, saved: SavedOpenFile) -> dfs_client::Result<OpenFile> {
-        let mut open = self.inherit_file(restore_handle(&self.dfs, saved.file)?, saved.user);
-        open.positioned = OnceCell::new_with(saved.positioned.map(|file| restore_handle(&self.dfs, file)).transpose()?);
+        let mut open = self.inherit_file(self.dfs.restore_handle(saved.file)?, saved.user);
+        open.positioned = OnceCell::new_with(saved.positioned.map(|file| self.dfs.restore_handle(file)).transpose()?);
         open.foreign_changes = AtomicU64::new(saved.foreign_changes);
         Ok(open)
     }
 
     fn opened(&self, file: File, user: (u32, u32)) -> Opened {
-        let keep_cache = self.open_inodes.opened(file.inode(), content_tag(&file), file.mode());
+        let keep_cache = self.open_inodes.opened(file.inode(), file.content_tag(), file.mode());
         // The kernel would also write an append into its cache, at the end that it knows, but the bytes may land
         // elsewhere.
         let direct = file.mode().append || !file.mode().write && self.reads_directly(file.inode());
@@ -323,7 +321,7 @@ impl Fs {
     pub async fn flush(&self, handle: HandleId, closer: u64) -> Result<(), Errno> {
         if let Some(broken) = self.handles.broken(handle) {
             // This reports the loss, so a program that opens the file again does not fail a second time.
-            let _ = dfs_client::api::losses::take_sync_error(&self.dfs, broken.inode);
+            let _ = self.dfs.take_sync_error(broken.inode);
             let _ = self.unlock_process(broken.inode, closer).await;
         }
         let open = self.handles.file(handle)?;
@@ -386,8 +384,8 @@ impl OpenFile {
 
     pub(super) fn save(&self) -> SavedOpenFile {
         SavedOpenFile {
-            file: save_handle(&self.file),
-            positioned: self.positioned.get().map(save_handle),
+            file: self.file.save_handle(),
+            positioned: self.positioned.get().map(File::save_handle),
             foreign_changes: self.foreign_changes.load(Ordering::Relaxed),
             user: self.user,
         }

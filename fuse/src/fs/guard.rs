@@ -2,8 +2,6 @@
 
 use std::sync::atomic::Ordering;
 
-use dfs_client::api::activity;
-use dfs_client::api::losses::expired_certificate;
 use dfs_proto::InodeId;
 
 use super::Fs;
@@ -41,13 +39,12 @@ impl Fs {
         }
         let (is_change, is_synced) = (effect == Effect::Changes, self.sync_flag.is_set());
         let done = async {
-            let _change =
-                if is_change && !is_synced { Some(activity::begin_change_at(&self.dfs, inode).await?) } else { None };
+            let _change = if is_change && !is_synced { Some(self.dfs.begin_change_at(inode).await?) } else { None };
             let result = if is_change { self.unless_fenced(operation).await } else { operation.await };
             let errno = match result {
                 Ok(value) => {
                     if is_change && is_synced {
-                        Box::pin(activity::store_names(&self.dfs, inode)).await?;
+                        Box::pin(self.dfs.store_names(inode)).await?;
                     }
                     return Ok(value);
                 }
@@ -64,7 +61,7 @@ impl Fs {
 
     /// Whether the certificate of a `soft` mount has expired. A `hard` mount waits for a renewed one.
     fn is_locked_out(&self) -> bool {
-        let expired = self.admission.has_deadline().then(|| expired_certificate(&self.dfs)).flatten();
+        let expired = self.admission.has_deadline().then(|| self.dfs.expired_certificate()).flatten();
         if self.has_logged_expiry.load(Ordering::Relaxed) != expired.is_some() {
             self.has_logged_expiry.store(expired.is_some(), Ordering::Relaxed);
             expired.iter().for_each(|error| tracing::error!(%error, "calls fail with EKEYEXPIRED"));

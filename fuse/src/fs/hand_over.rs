@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use anyhow::{Context, ensure};
-use dfs_client::api::restart::{self, SavedClient};
+use dfs_client::api::restart::SavedClient;
 use dfs_proto::InodeId;
 use serde::{Deserialize, Serialize};
 
@@ -60,7 +60,7 @@ impl Fs {
     pub async fn save(&self) -> anyhow::Result<(State, Paused<'_>)> {
         let began = Instant::now();
         let paused = self.admission.pause().await;
-        let client = restart::save(&self.dfs).await?;
+        let client = self.dfs.save_client().await?;
         let save = |handle: Handle| match handle {
             Handle::File(file) => SavedHandle::File(file.save()),
             Handle::Directory(directory) => SavedHandle::Directory(directory.inode),
@@ -73,7 +73,7 @@ impl Fs {
     pub fn restore(&self, State { client, handles, lock_owners, known }: State) -> anyhow::Result<()> {
         self.known.restore(known);
         self.locks.restore(lock_owners);
-        restart::restore(&self.dfs, client, || {
+        self.dfs.restore_client(client, || {
             for (id, saved) in handles {
                 let handle = match saved {
                     SavedHandle::File(file) => Handle::File(Arc::new(self.restore_file(file)?)),

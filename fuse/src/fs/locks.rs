@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use dfs_client::Chance;
 use dfs_client::api::clients::Locker;
-use dfs_client::api::locks::{await_reclaim, lock_delegation, lock_in_turn, sync_changes};
 use dfs_proto::msg::locks::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
 use parking_lot::Mutex;
@@ -423,7 +422,7 @@ impl Fs {
             if expired.replace(session) == Some(session) {
                 return Err(Errno::NO_LOCKS);
             }
-            await_reclaim(&self.dfs, session).await?;
+            self.dfs.await_lock_reclaim(session).await?;
         }
         Ok(None)
     }
@@ -455,7 +454,7 @@ impl Fs {
         let _alone = self.locks.gate(inode).lock().await;
         // Record the owner before sending the request, which may succeed even if no reply arrives.
         self.locks.note(inode, claim.owner, handle, session);
-        let outcome = lock_in_turn(&self.dfs, session, inode, claim, chance).await;
+        let outcome = self.dfs.lock_in_turn(session, inode, claim, chance).await;
         if let Err(error) = &outcome {
             let refused = !matches!(error.kind, ErrorKind::Timeout | ErrorKind::Unavailable);
             if refused && self.locks.owner(inode, claim.owner).is_some_and(|noted| !noted.holds) {
@@ -483,7 +482,7 @@ impl Fs {
         }
         self.raise_size(inode).await;
         // The lock may protect any other file. Under one delegation, only the first lock can follow that of another mount.
-        let delegation = lock_delegation(&self.dfs, session, inode);
+        let delegation = self.dfs.lock_delegation(session, inode);
         if delegation != Some(open.sizes_refreshed_under.load(Ordering::Acquire)) {
             Box::pin(self.refresh_other_sizes(inode)).await;
             open.sizes_refreshed_under.store(delegation.unwrap_or(0), Ordering::Release);
@@ -503,7 +502,7 @@ impl Fs {
         };
         // Only one mount at a time uses the index of an SQLite database, and SQLite decides which commits to sync.
         let is_local = self.known.database(inode).is_some();
-        Ok(Box::pin(sync_changes(&self.dfs, |file| !is_local && !is_unrelated(file))).await?)
+        Ok(Box::pin(self.dfs.sync_changes(|file| !is_local && !is_unrelated(file))).await?)
     }
 
     /// The last close of an open file releases its `flock` and open file description locks, but the kernel sends that release

@@ -4,9 +4,6 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Instant;
 
-use dfs_client::api::kernel_cache::only_subdirectory;
-use dfs_client::api::locks::sync_changes;
-use dfs_client::api::{groups, temporary};
 use dfs_client::{Error, MakeOptions};
 use dfs_proto::msg::meta::{NewNode, RenameMode};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
@@ -54,7 +51,7 @@ impl Fs {
     async fn find(&self, who: Requester, parent: InodeId, name: &OsStr) -> Result<Attr, Errno> {
         let name = &parse(name)?;
         // Outdated attributes get no TTL, so the kernel asks again before it shows them.
-        if let Some(attr) = only_subdirectory(&self.dfs, parent, name) {
+        if let Some(attr) = self.dfs.cached_subdirectory(parent, name) {
             return Ok(attr);
         }
         let look_up = move |caller: Caller| async move { self.dfs.lookup(&caller, parent, name).await };
@@ -132,7 +129,7 @@ impl Fs {
     pub async fn link(&self, who: Requester, inode: InodeId, parent: InodeId, name: &OsStr) -> Result<Attr, Errno> {
         let name = &parse(name)?;
         self.may_link(who, inode, parent).await?;
-        let link = move |caller: Caller| async move { temporary::link(&self.dfs, &caller, inode, parent, name).await };
+        let link = move |caller: Caller| async move { self.dfs.link_temporary(&caller, inode, parent, name).await };
         match self.permitted(who, link).await {
             // If it is the file that is gone, ESTALE makes the kernel look its name up again.
             Err(error) if error.kind == ErrorKind::Stale => match self.dfs.getattr(&Caller::ROOT, inode).await {
@@ -145,19 +142,19 @@ impl Fs {
 
     /// Makes the namespace changes in the directory's metadata group durable.
     pub async fn sync_names(&self, directory: InodeId) -> Result<(), Errno> {
-        Ok(groups::handle_at(&self.dfs, directory).await?.sync_names().await?)
+        Ok(self.dfs.group_handle_at(directory).await?.sync_names().await?)
     }
 
     /// As `sync_names`, and also stores the data of every file of this mount.
     pub async fn store_all(&self) -> Result<(), Errno> {
         self.dfs.store_all().await?;
-        dfs_client::api::activity::report_idle(&self.dfs).await;
+        self.dfs.report_idle().await;
         Ok(())
     }
 
     /// For `syncfs`. The kernel also sends that for `sync`, which drops the result, so it must not use up the report of a loss.
     pub async fn sync_all(&self) -> Result<(), Errno> {
-        Ok(sync_changes(&self.dfs, |_| true).await?)
+        Ok(self.dfs.sync_changes(|_| true).await?)
     }
 
     pub async fn unlink(&self, who: Requester, parent: InodeId, name: &OsStr) -> Result<(), Errno> {

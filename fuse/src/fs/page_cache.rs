@@ -11,7 +11,6 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_client::api::tokens;
 use dfs_proto::{Attr, InodeId};
 use tokio::time::timeout;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -162,7 +161,7 @@ impl Fs {
     /// last page. After another mount's truncation, the kernel can also ignore a short read, and return the zeros that it adds.
     pub(super) fn reads_directly(&self, inode: InodeId) -> bool {
         let is_appended = || self.open_inodes.fills(inode, |fills| fills.append.is_some()) == Some(true);
-        self.can_map_direct.get() == Some(&true) && (is_appended() || tokens::is_contended(&self.dfs, inode))
+        self.can_map_direct.get() == Some(&true) && (is_appended() || self.dfs.is_contended(inode))
     }
 
     /// Called before the kernel learns a size. With the size of an append in progress, readers would see the zeros that

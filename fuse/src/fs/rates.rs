@@ -4,7 +4,7 @@
 //! may hold a directory's lock for it, however. Such calls run on credit, and the program waits when it next opens or
 //! closes a file.
 
-use dfs_client::api::rates::{self, Wait, Work};
+use dfs_client::api::rates::{Wait, Work};
 
 use super::Fs;
 use super::admission::Class;
@@ -45,7 +45,7 @@ impl Charge {
 impl Fs {
     /// Waits for the limits, and returns the queue for the call. Bytes count for the user who opened the file.
     pub async fn charge(&self, uid: u32, charge: Charge) -> Class {
-        let pay = |uid, work, wait| rates::charge(&self.dfs, uid, work, wait);
+        let pay = |uid, work, wait| self.dfs.charge(uid, work, wait);
         match charge {
             Charge::Operation(wait) => pay(uid, Work::Operations(1), wait).await,
             Charge::Settle(operations) => {

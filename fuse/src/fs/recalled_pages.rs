@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use dfs_client::api::tokens::{self, StalePages};
+use dfs_client::api::tokens::StalePages;
 use dfs_proto::InodeId;
 use dfs_proto::ranges::RangeSet;
 use futures::future::join_all;
@@ -207,7 +207,7 @@ impl Fs {
         if timeout(REQUEST_WAIT, &mut dropping).await.is_err() {
             tracing::warn!(%inode, "the kernel is slow to drop the pages of a file that another mount writes");
             // The leader takes a read token away in the end.
-            let _stale = tokens::mark_stale(&self.dfs, inode, range);
+            let _stale = self.dfs.mark_pages_stale(inode, range);
             dropping.await;
         }
     }
@@ -243,9 +243,7 @@ impl Fs {
     async fn drop_set(&self, inode: InodeId, pages: RangeSet) {
         let Some(drop_pages) = self.drop_pages.get() else { return };
         let _release = self.page_locks.add(inode, Holder::Release);
-        self.page_locks
-            .drop_around(inode, pages, drop_pages, |range| tokens::mark_stale(&self.dfs, inode, range))
-            .await;
+        self.page_locks.drop_around(inode, pages, drop_pages, |range| self.dfs.mark_pages_stale(inode, range)).await;
     }
 }
 

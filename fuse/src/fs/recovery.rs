@@ -4,8 +4,7 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_client::api::groups;
-use dfs_client::api::restart::{self, Fact};
+use dfs_client::api::restart::Fact;
 use dfs_client::{Dfs, OpenMode};
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::{Caller, ErrorKind, InodeId, SessionId};
@@ -34,7 +33,7 @@ struct Unreported<'a>(&'a Dfs, Vec<Fact>);
 
 impl Drop for Unreported<'_> {
     fn drop(&mut self) {
-        restart::report_crash(self.0, &self.1);
+        self.0.report_crash(&self.1);
     }
 }
 
@@ -42,14 +41,14 @@ impl Fs {
     /// Does not contact the cluster. `recover` reports the losses in other metadata groups.
     pub fn report_crash(&self, records: &[Record]) {
         let home = self.dfs.group_id();
-        restart::report_crash(&self.dfs, &facts(&by_group(records, home)[&home]));
+        self.dfs.report_crash(&facts(&by_group(records, home)[&home]));
     }
 
     /// Replaces the sessions and restores the handles. Waits for the cluster for as long as the mount lasts.
     pub async fn recover(&self, records: Vec<Record>) -> dfs_client::Result<()> {
         let parts = by_group(&records, self.dfs.group_id());
         let sessions = parts.values().filter_map(|records| last_session(records));
-        let _protected: Vec<_> = sessions.map(|session| restart::protect_crashed(&self.dfs, session)).collect();
+        let _protected: Vec<_> = sessions.map(|session| self.dfs.protect_crashed_session(session)).collect();
         let has_loss = records.iter().any(|record| matches!(record, Record::Client(_, Fact::Data(_) | Fact::Names)));
         let recoveries = parts.into_iter().map(|(group, records)| self.recover_group(group, records, has_loss));
         futures::future::try_join_all(recoveries).await.map(drop)
@@ -58,15 +57,15 @@ impl Fs {
     async fn recover_group(&self, group: GroupId, records: Vec<Record>, has_loss: bool) -> dfs_client::Result<()> {
         let is_home = group == self.dfs.group_id();
         let mut unreported = Unreported(&self.dfs, if is_home { Vec::new() } else { facts(&records) });
-        let dfs = &retry(|| groups::handle(&self.dfs, group)).await?;
-        restart::report_crash(dfs, &std::mem::take(&mut unreported.1));
+        let dfs = &retry(|| self.dfs.group_handle(group)).await?;
+        dfs.report_crash(&std::mem::take(&mut unreported.1));
         // Other mounts can write as soon as the old session ends. Dirty mapped pages wait for the recovery, which therefore does
         // not wait for them any longer.
         let open: HashSet<_> = records
             .iter()
             .filter_map(|record| if let Record::File { inode, .. } = record { Some(*inode) } else { None })
             .collect();
-        let _held = restart::hold_files(dfs, open.iter().copied().collect()).await;
+        let _held = dfs.hold_files_open(open.iter().copied().collect()).await;
         let dropped = futures::future::join_all(open.into_iter().map(|inode| self.drop_range(inode, 0..u64::MAX)));
         let _ = tokio::join!(tokio::time::timeout(NAMES_CACHED, dropped), tokio::time::sleep(NAMES_CACHED));
         let patience = if is_home || !self.admission.has_deadline() { Duration::MAX } else { OTHER_GROUP };
@@ -77,7 +76,7 @@ impl Fs {
             Ok(has_locks) => assess(records, has_locks? && !has_loss),
             Err(_) => {
                 tracing::warn!(%group, "a metadata group does not answer after a crash; its open files fail");
-                restart::abandon_session(dfs);
+                dfs.abandon_session();
                 assess(records, false).into_iter().filter_map(give_up).collect()
             }
         };
@@ -113,7 +112,7 @@ impl Fs {
         let heir = self.inherit_locks(dfs, old, records).await;
         retry(|| Fs::replace_session(dfs, records)).await?;
         let Some(heir) = heir else { return Ok(false) };
-        restart::return_inherited_delegations(dfs, heir, &facts(records)).await;
+        dfs.return_inherited_delegations(heir, &facts(records)).await;
         Ok(records.iter().any(|record| matches!(record, Record::Lock(.., session) if Some(*session) == old)))
     }
 
@@ -121,7 +120,7 @@ impl Fs {
     async fn inherit_locks(&self, dfs: &Dfs, old: Option<SessionId>, records: &[Record]) -> Option<SessionId> {
         let old =
             old.filter(|_| records.iter().any(|record| matches!(record, Record::Lock(..) | Record::File { .. })))?;
-        let inherited = restart::inherit_locks(dfs, old, &facts(records)).await;
+        let inherited = dfs.inherit_locks(old, &facts(records)).await;
         let heir = inherited
             .inspect_err(
                 |error| tracing::warn!(%error, "the mount's locks and unlinked files did not survive the crash"),
@@ -140,14 +139,14 @@ impl Fs {
     async fn replace_session(dfs: &Dfs, records: &[Record]) -> dfs_client::Result<()> {
         dfs.ready().await?;
         // Another client may remove an open file as soon as the old session ends.
-        restart::announce_files(dfs).await?;
+        dfs.announce_open_files().await?;
         for record in records {
             if let Record::Client(_, Fact::Session(session)) = record {
-                restart::close_session(dfs, *session).await?;
+                dfs.close_crashed_session(*session).await?;
             }
         }
         // This frees the inherited files that no handle needs.
-        restart::announce_files(dfs).await
+        dfs.announce_open_files().await
     }
 
     async fn recover_one(&self, record: Record) {
@@ -157,7 +156,7 @@ impl Fs {
             Record::Broken(handle, broken) => (handle, Handle::Broken(broken)),
             Record::Client(_, Fact::Data(inode)) => {
                 // This fails if the file's creation was lost too.
-                let _ = restart::fail_next_open(&self.dfs, inode).await;
+                let _ = self.dfs.fail_next_open(inode).await;
                 return;
             }
             Record::Client(..) | Record::Lock(..) => return,
@@ -171,7 +170,7 @@ impl Fs {
     async fn reopen(&self, inode: InodeId, mode: OpenMode, (uid, gid): (u32, u32)) -> Handle {
         // A descriptor keeps its access, whatever the file's mode is now.
         let caller = if self.lacks_root { Caller::new(uid, gid, Vec::new()) } else { Caller::ROOT };
-        match restart::reopen(&self.dfs, &caller, inode, mode).await {
+        match self.dfs.reopen(&caller, inode, mode).await {
             Ok(file) => Handle::File(Arc::new(self.inherit_file(file, (uid, gid)))),
             Err(error) => {
                 let errno = if error.kind == ErrorKind::Stale { Errno::STALE } else { Errno::IO };

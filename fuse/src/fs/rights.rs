@@ -137,6 +137,6 @@ impl Fs {
                 done => return done,
             }
         }
-        dfs_client::api::namespace::make_for(&self.dfs, &caller, (parent, name), node, mode, options).await
+        self.dfs.make_for(&caller, (parent, name), node, mode, options).await
     }
 }

@@ -16,7 +16,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use dfs_client::Dfs;
-use dfs_client::api::tokens::{self, SIZES_WAIT, Use};
+use dfs_client::api::tokens::{SIZES_WAIT, Use};
 use dfs_proto::{Attr, Caller, FileKind, InodeId};
 use futures::stream::{self, StreamExt};
 use tokio::sync::{OnceCell, RwLock, oneshot};
@@ -76,9 +76,7 @@ impl Fs {
         {
             self.raise_size(attr.inode).await;
         }
-        if let Some(size) =
-            tokens::known_size(&self.dfs, attr.inode).filter(|size| is_written && *size == attr.size_bytes)
-        {
+        if let Some(size) = self.dfs.known_size(attr.inode).filter(|size| is_written && *size == attr.size_bytes) {
             // A write that the mount has received is safe, and keeps the next one from starting until `written` lets it return.
             if let Some(wait) = self
                 .known
@@ -116,7 +114,7 @@ impl Fs {
     /// end before bytes that other clients have written.
     fn is_size_uncertain(&self, inode: InodeId) -> bool {
         let certain = self.known.bounds(inode, |bounds| bounds.certain());
-        tokens::is_shared(&self.dfs, inode)
+        self.dfs.is_shared(inode)
             && certain
                 .zip(visible_size(&self.dfs, &self.open_inodes, inode))
                 .is_some_and(|(certain, size)| certain < size)
@@ -155,7 +153,7 @@ impl Fs {
         let Some(lowest) = self.known.bounds(inode, |bounds| bounds.lowest()).filter(|lowest| *lowest < offset) else {
             return;
         };
-        let gap = lowest..offset.min(tokens::known_size(&self.dfs, inode).unwrap_or(0));
+        let gap = lowest..offset.min(self.dfs.known_size(inode).unwrap_or(0));
         if self.may_cache(inode, &gap) {
             Box::pin(self.drop_range(inode, gap)).await;
         }
@@ -213,7 +211,7 @@ impl Fs {
     /// the other mounts have its size.
     pub(super) async fn announce_size(&self, inode: InodeId) {
         let Some(extensions) = self.open_inodes.unannounced(inode) else { return };
-        if let Err(error) = tokens::announce_size(&self.dfs, inode).await {
+        if let Err(error) = self.dfs.announce_size(inode).await {
             tracing::warn!(%inode, %error, "another mount may not have the size of an extended file yet");
         }
         self.open_inodes.announced(inode, extensions);
@@ -221,8 +219,8 @@ impl Fs {
 
     /// Takes the token for the size, which the next writer beyond the end has to recall, and raises the kernel's size.
     pub(super) async fn refresh_size(&self, inode: InodeId) -> Result<(), Errno> {
-        if tokens::is_shared(&self.dfs, inode) {
-            let had_token = tokens::has_token(&self.dfs, inode, Use::Size);
+        if self.dfs.is_shared(inode) {
+            let had_token = self.dfs.has_token(inode, Use::Size);
             // If another call has only just got the token, this reads the attributes that belong to it.
             let _pinned = Box::pin(self.pin(inode, Use::Size)).await?;
             if !had_token {
@@ -236,7 +234,7 @@ impl Fs {
     /// Called when a program has got a lock on `locked`. It may now use a mapping of any open file up to the end that another
     /// mount has given it, and would get `SIGBUS` beyond the kernel's size.
     pub(super) async fn refresh_other_sizes(&self, locked: InodeId) {
-        let mut others = tokens::shared_files(&self.dfs);
+        let mut others = self.dfs.shared_files();
         others.retain(|inode| *inode != locked);
         if others.is_empty() {
             return;
@@ -259,7 +257,7 @@ impl Fs {
 
 /// Leaves out an append of this mount that is in progress, because a cached page may lack it.
 fn visible_size(dfs: &Dfs, open_inodes: &OpenInodes, inode: InodeId) -> Option<u64> {
-    let size = tokens::known_size(dfs, inode)?;
+    let size = dfs.known_size(inode)?;
     Some(open_inodes.fills(inode, |fills| fills.append_start()).flatten().map_or(size, |start| start.min(size)))
 }
 
@@ -278,7 +276,7 @@ async fn follow(fs: Weak<Fs>, inode: InodeId) {
     loop {
         sleep(pause).await;
         let Some(fs) = fs.upgrade() else { return };
-        let is_current = tokens::has_token(&fs.dfs, inode, Use::Size);
+        let is_current = fs.dfs.has_token(inode, Use::Size);
         fs.refresh_size_if_readable(inode).await;
         if !fs.open_inodes.keep_following(inode, is_current) {
             return;

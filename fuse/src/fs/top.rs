@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use dfs_client::Dfs;
-use dfs_client::api::moved;
 use dfs_proto::InodeId;
 
 #[derive(Clone)]
@@ -21,7 +20,7 @@ impl Top {
 
     /// Precedes a reply with ESTALE, after which the kernel resolves the path once more.
     pub async fn follow(&self, dfs: &Dfs) {
-        match moved::follow(dfs, self.get()).await {
+        match dfs.follow_moved_root(self.get()).await {
             Ok(Some(copy)) => {
                 self.0.store(copy.0, Ordering::Release);
                 tracing::info!(%copy, "the mounted directory has moved to another metadata group");

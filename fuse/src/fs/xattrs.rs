@@ -4,8 +4,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
 use bytes::Bytes;
-use dfs_client::api::kernel_cache::only_permissions;
-use dfs_client::api::{activity, disk_cache, losses};
+use dfs_client::api::disk_cache;
 use dfs_client::discovery::ORIGIN_XATTR;
 use dfs_client::files::record;
 use dfs_client::is_secret_xattr;
@@ -24,15 +23,13 @@ impl Fs {
     pub async fn get_xattr(&self, who: Requester, inode: InodeId, name: &OsStr) -> Result<Vec<u8>, Errno> {
         match name.to_str() {
             Some(ORIGIN_XATTR) => Ok(self.options.origin.clone()),
-            Some(LOSSES_ATTRIBUTE) => Ok(losses::loss_summary(&self.dfs).unwrap_or_default().into_bytes()),
+            Some(LOSSES_ATTRIBUTE) => Ok(self.dfs.loss_summary().unwrap_or_default().into_bytes()),
             Some(disk_cache::STATUS_XATTR) => Ok(disk_cache::Status::encoded(&self.dfs)),
             // The kernel may have dirty pages of a file that is open for writing.
-            Some(CLEAN_ATTRIBUTE) if self.open_inodes.has_writers() || activity::has_pending(&self.dfs) => {
-                Ok(Vec::new())
-            }
+            Some(CLEAN_ATTRIBUTE) if self.open_inodes.has_writers() || self.dfs.has_pending_changes() => Ok(Vec::new()),
             Some(CLEAN_ATTRIBUTE) => {
                 // The machine may be switched off right after the unmount.
-                activity::report_idle(&self.dfs).await;
+                self.dfs.report_idle().await;
                 Ok(b"1".to_vec())
             }
             Some(OPTIONS_ATTRIBUTE) => {
@@ -115,7 +112,7 @@ impl Fs {
     }
 
     async fn kinds(&self, inode: InodeId) -> Result<XattrKinds, Errno> {
-        if let Some(attr) = only_permissions(&self.dfs, inode) {
+        if let Some(attr) = self.dfs.cached_permissions(inode) {
             return Ok(attr.xattrs);
         }
         Ok(self.getattr(Requester::new(0, 0, 0), inode, None).await?.xattrs)

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use dfs_client::Dfs;
-use dfs_client::api::restart::{identity, protect_session};
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -107,7 +106,7 @@ impl Duty {
     async fn mount(&mut self, dfs: Dfs, options: MountOptions) -> anyhow::Result<()> {
         let (mount, connection) = Mount::create(dfs, options, self.ledger.clone()).await?;
         let description =
-            Description { site: mount.site.clone(), terms: connection.terms, identity: identity(&mount.dfs) };
+            Description { site: mount.site.clone(), terms: connection.terms, identity: mount.dfs.identity() };
         self.link.send(&Report::Mounted(description), &[connection.share()?.as_fd()])?;
         self.report_serving()?;
         connection.serve()?;
@@ -123,7 +122,7 @@ impl Duty {
         fuse: &OwnedFd,
         follows_crash: bool,
     ) -> anyhow::Result<(Mount, Connection)> {
-        ensure!(identity(&dfs) == description.identity, "the cluster file now names another cluster or key");
+        ensure!(dfs.identity() == description.identity, "the cluster file now names another cluster or key");
         let mut mount = Mount::at(description.site, dfs, options, generation, self.ledger.clone());
         mount.fuse = Some(fuse.try_clone()?);
         let (fs, ended) = (mount.fs.clone(), mount.ended.clone());
@@ -132,12 +131,12 @@ impl Duty {
 
     async fn succeed(&mut self, mount: &Mount, connection: Connection, fuse: OwnedFd) -> anyhow::Result<()> {
         mount.dfs.scope().await?;
-        mount.dfs.leader().await?;
+        mount.dfs.admin().leader().await?;
         self.link.send(&Report::Ready, &[])?;
         let Some((Order::Load, attached)) = self.orders.recv().await else { bail!("the supervisor sent no state") };
         let [file] = attached.take()?;
         let state = State::read(&file.into()).context("cannot read the old worker's state")?;
-        protect_session(&mount.dfs, &state.client);
+        mount.dfs.protect_saved_session(&state.client);
         self.link.send(&Report::Loaded, &[])?;
         ensure!(matches!(self.orders.recv().await, Some((Order::Serve, _))), "the supervisor ended the hand-over");
         self.in_charge.cancel();

@@ -21,9 +21,9 @@ fn a_datanode_is_asked_for_the_class_again_after_it_has_received_a_new_copy() {
         let labels = vec![VolumeLabel { path: "/disk".into(), class: class.clone(), writable: true }];
         group.client(Role::Datanode, node.id).ask_leader(&MetaRequest::Node(NodeRequest::Classes(labels))).unwrap();
     }
-    let admin = group.dfs_as(Role::Admin, 101, Options::default());
+    let dfs = group.dfs_as(Role::Admin, 101, Options::default());
     let policy = Policy { storage: Some(Storage { class: Some(class.clone()), then: None }), ..Policy::default() };
-    group.runtime.block_on(admin.set_policy(InodeId::ROOT, policy)).unwrap();
+    group.runtime.block_on(dfs.admin().set_policy(InodeId::ROOT, policy)).unwrap();
     let is_asked = |node: &Datanode<'_>| node.orders.iter().any(|order| matches!(order, Order::MoveToClass { .. }));
     until("all holders are asked", || {
         datanodes.iter_mut().for_each(|node| node.beat(0));

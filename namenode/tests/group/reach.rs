@@ -34,7 +34,7 @@ fn the_extents_of_a_file_are_read_in_pages() {
             vec![FileCommit { inode, grant: grant.clone(), extents: batch.to_vec(), mtime: None, append: false }];
         client.mutate(next_id(), Op::Commit { chunks, files, hashes: None }).unwrap();
     }
-    let info = group.runtime.block_on(group.dfs(500, Options::default()).file_info(inode)).unwrap();
+    let info = group.runtime.block_on(group.dfs(500, Options::default()).admin().file_info(inode)).unwrap();
     assert_eq!((info.extents.len(), info.chunks.len()), (extents.len(), 1));
     assert!(info.extents == extents);
 }
@@ -71,7 +71,7 @@ fn the_status_of_many_disks_is_read_in_pages() {
         let datanode = group.client(Role::Datanode, id);
         until("the datanode is registered", || datanode.heartbeat(0, heartbeat.clone()).filter(|reply| reply.leading));
     }
-    let status = group.runtime.block_on(group.dfs(500, Options::default()).status_any()).unwrap();
+    let status = group.runtime.block_on(group.dfs(500, Options::default()).admin().status_any()).unwrap();
     let found: Vec<_> = status.datanodes.iter().map(|node| (node.node.0, node.volumes.len())).collect();
     assert_eq!(found, ids.map(|id| (id, 200)).collect::<Vec<_>>());
 }
@@ -91,9 +91,9 @@ fn a_client_with_an_old_address_of_the_leader_learns_the_new_one() {
     until("the moved namenode leads", || admin.group(GroupRequest::HandOver { to: NodeId(3) }).ok());
 
     group.runtime.block_on(for_calls.ready()).unwrap();
-    let status = group.runtime.block_on(for_status.status_any()).unwrap();
+    let status = group.runtime.block_on(for_status.admin().status_any()).unwrap();
     assert_eq!((status.from, status.leader), (NodeId(3), Some(NodeId(3))));
-    assert_eq!(group.runtime.block_on(for_members.group_members()).unwrap().from, NodeId(3));
+    assert_eq!(group.runtime.block_on(for_members.admin().group_members()).unwrap().from, NodeId(3));
 }
 
 /// A configured host name leads to a namenode's newest address in the same way.
@@ -107,7 +107,7 @@ fn a_client_returns_to_the_configured_addresses_when_the_learned_ones_are_silent
         let addr = group.change_address(index);
         group.restart(index);
         until("the client learns the new address", || {
-            group.runtime.block_on(dfs.group_members()).ok().filter(|known| known.members[index].addr == addr)
+            group.runtime.block_on(dfs.admin().group_members()).ok().filter(|known| known.members[index].addr == addr)
         });
     }
     (0..3).for_each(|index| group.stop(index).unwrap());

@@ -59,14 +59,14 @@ fn the_last_of_three_goes_on_with_everything_and_gets_new_company() {
 }
 
 fn back_up(group: &Group) -> Vec<u8> {
-    let admin = group.dfs_as(Role::Admin, 900, Default::default());
+    let dfs = group.dfs_as(Role::Admin, 900, Default::default());
     group.runtime.block_on(async move {
-        let manifest = admin.begin_backup("backup", "memory").await.unwrap();
+        let manifest = dfs.admin().begin_backup("backup", "memory").await.unwrap();
         let mut writer = Writer::new(Vec::new(), &manifest, STATE_VERSION).unwrap();
         let mut next = Some(BackupCursor::default());
         while let Some(from) = next {
             let page;
-            (page, next) = admin.backup_page("backup", &from).await.unwrap();
+            (page, next) = dfs.admin().backup_page("backup", &from).await.unwrap();
             if !page.rows.is_empty() {
                 writer.page(&page).unwrap();
             }

@@ -41,7 +41,7 @@ pub(super) async fn refuse<'a>(context: &Context, paths: impl Iterator<Item = &'
         .with_remote(async |remote| {
             for (path, typed, node) in doubtful {
                 if let Some(word) = node {
-                    if let Some(problem) = urls::ambiguous_node(&remote.dfs, &remote.caller, word).await? {
+                    if let Some(problem) = remote.dfs.ambiguous_url_node(&remote.caller, word).await? {
                         return Err(Failure::usage(problem).hint(hint(word, typed)));
                     }
                     if path.is_root() {
@@ -50,7 +50,7 @@ pub(super) async fn refuse<'a>(context: &Context, paths: impl Iterator<Item = &'
                             .warning(format!("`dfs://{word}` names a namenode, so the path is the cluster's root"));
                     }
                 }
-                if let Some(problem) = urls::ambiguous_dots(&remote.dfs, &remote.caller, &typed.text).await? {
+                if let Some(problem) = remote.dfs.ambiguous_path_dots(&remote.caller, &typed.text).await? {
                     return Err(Failure::usage(problem).hint("write the path without `..`"));
                 }
             }

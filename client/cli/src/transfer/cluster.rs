@@ -12,7 +12,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use dfs_client::api::junctions::is_junction;
 use dfs_client::files::{entries, keep, record, replace};
 use dfs_client::{File, MakeOptions, OpenMode};
 use dfs_proto::msg::groups::GroupId;
@@ -157,7 +156,7 @@ impl ClusterTree {
         match dfs.scan_dir(caller, directory, after, true).await {
             Err(error) if error.kind.retryable() || error.kind == ErrorKind::Corrupt => {
                 let names = promptly(GroupId::FIRST, Box::pin(dfs.scan_dir(caller, directory, after, false))).await;
-                let has_junction = |page: &DirPage| page.entries.iter().any(|entry| is_junction(dfs, entry.inode));
+                let has_junction = |page: &DirPage| page.entries.iter().any(|entry| dfs.is_junction(entry.inode));
                 names.ok().filter(has_junction).ok_or_else(|| error.into())
             }
             page => Ok(page?),
@@ -201,7 +200,7 @@ impl ClusterTree {
         let name = OsString::from_vec(entry.name.into());
         let meta = match entry.attr {
             Some(attr) => Some(meta_of(&attr)),
-            None if is_junction(&self.remote.dfs, entry.inode) => {
+            None if self.remote.dfs.is_junction(entry.inode) => {
                 let own = name_in(dir, &name)?;
                 let asked = promptly(GroupId::of_inode(entry.inode), self.remote.lookup(inode(dir), &own));
                 match (self.ask(&dir.path.join(&name), asked), unreachable) {
@@ -353,7 +352,7 @@ impl Tree for ClusterTree {
 
     fn free_quota(&self) {
         // After a failure, the next change reports the outage or the full quota.
-        let _ = self.bridge.transfer(dfs_client::api::policy::free_quota(&self.remote.dfs));
+        let _ = self.bridge.transfer(self.remote.dfs.await_freed_quota());
     }
 
     fn change(&self, node: &Node, change: Change) -> Result {

@@ -137,7 +137,7 @@ impl Controller {
             self.remove(id).await?;
         }
         let outer = Box::pin(self.make_outer(&path, wanted.group)).await?;
-        dfs.set_policy(outer, wanted.policy.clone()).await.map_err(of_cluster)?;
+        dfs.admin().set_policy(outer, wanted.policy.clone()).await.map_err(of_cluster)?;
         let bytes = match source {
             Some(source) => Box::pin(self.copy(id, outer, source, sizes, wanted.quota_files)).await?,
             None => sizes.of_new_volume(),
@@ -151,7 +151,7 @@ impl Controller {
             false => notes::remove(dfs, outer, notes::NO_TRASH).await?,
         }
         // After the copy, because its source may have overshot the same quota.
-        dfs.set_quota(outer, Quota { bytes, files: wanted.quota_files }).await.map_err(of_cluster)?;
+        dfs.admin().set_quota(outer, Quota { bytes, files: wanted.quota_files }).await.map_err(of_cluster)?;
         match source {
             Some(_) => self.publish_copy(outer).await?,
             // Pods run as any user. The parents keep the cluster's other users out.
@@ -204,7 +204,7 @@ impl Controller {
         let (inode, quota, _) = self.existing(&id).await?;
         let bytes = sizes.expand(quota.bytes)?;
         if bytes != quota.bytes {
-            self.dfs.set_quota(inode, Quota { bytes, ..quota }).await.map_err(of_cluster)?;
+            self.dfs.admin().set_quota(inode, Quota { bytes, ..quota }).await.map_err(of_cluster)?;
             tracing::info!(volume = id.as_str(), bytes, "expanded a volume");
         }
         Ok(Expanded { capacity_bytes: bytes.map_or(range.required_bytes, signed) })

@@ -60,7 +60,7 @@ enum Found {
 impl Fs {
     pub fn new(dfs: Dfs, config: Config) -> Fs {
         dfs.cache_paths();
-        rates::serve(&dfs, rates::FrontEnd::Gateway);
+        dfs.declare_front_end(rates::FrontEnd::Gateway);
         let registry = config.id_range.clone().map(|range| Registry::new(dfs.clone(), range));
         Fs { dfs, users: Users::new(&config, registry), config, diffs: Semaphore::new(snapshots::diff::RUNNING_MAX) }
     }

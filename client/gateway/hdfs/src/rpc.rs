@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use dfs_client::api::rates;
 use dfs_client::{HadoopCall, Sent};
 use futures::future::BoxFuture;
 use prost::Message;
@@ -187,7 +186,7 @@ async fn execute(
         identity.require_may_change()?;
     }
     if method.method != "renewLease" {
-        rates::charge_request(&shared.fs.dfs, identity.caller.uid).await;
+        shared.fs.dfs.charge_request(identity.caller.uid).await;
     }
     let attempt = hadoop.attempt();
     let call = Call { shared, fs: &shared.fs, peer, caller: &identity.caller, login, argument };

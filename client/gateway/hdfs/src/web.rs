@@ -19,7 +19,6 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use dfs_client::HadoopCall;
-use dfs_client::api::rates;
 use futures::{Stream, TryStreamExt};
 use http::header::{CONTENT_TYPE, HOST, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS};
 use http::{HeaderValue, Method, StatusCode};
@@ -113,7 +112,7 @@ async fn execute(
     if head.method != Method::GET {
         identity.require_may_change()?;
     }
-    rates::charge_request(&shared.fs.dfs, identity.caller.uid).await;
+    shared.fs.dfs.charge_request(identity.caller.uid).await;
     let host = head.headers.get(HOST).and_then(|host| host.to_str().ok());
     let (user, caller, path) = (identity.name.as_str(), &identity.caller, &request.path);
     let call = Call { shared, fs: &shared.fs, peer, login: &login, user, caller, path, request: &request, host };

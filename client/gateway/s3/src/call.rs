@@ -80,7 +80,7 @@ pub struct Gateway {
 
 impl Gateway {
     pub fn new(store: Arc<Store>, domains: Domains) -> Gateway {
-        rates::serve(&store.dfs, rates::FrontEnd::Gateway);
+        store.dfs.declare_front_end(rates::FrontEnd::Gateway);
         let admission = Admission::new();
         let mut operations = S3ServiceBuilder::new(Operations);
         // s3s checks access only if it has a source of secrets. This one is empty, because it never sees a signature.
@@ -152,7 +152,7 @@ impl Gateway {
         let form = Form::read(&self.store, bucket, &head.headers, body).await?;
         progress.operation = Some(metrics::operation("PostObject"));
         progress.user = Some((form.caller.uid, self.admission.count_request(&form.caller)?));
-        rates::charge_request(&self.store.dfs, form.caller.uid).await;
+        self.store.dfs.charge_request(form.caller.uid).await;
         let _memory = self.admission.reserve_memory(&form.caller, UPLOAD_MEMORY_BYTES).await?;
         for_author(form.caller.uid, form.upload(&self.store, bucket, head.uri.path())).await
     }
@@ -182,7 +182,7 @@ impl Gateway {
             }
         };
         progress.user = Some((caller.uid, self.admission.count_request(&caller)?));
-        rates::charge_request(&self.store.dfs, caller.uid).await;
+        self.store.dfs.charge_request(caller.uid).await;
         let headers = std::mem::take(&mut head.headers);
         let (operation, memory, document) = Default::default();
         let call =

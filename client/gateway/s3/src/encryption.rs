@@ -43,14 +43,14 @@ async fn ask(dfs: &Dfs, node: &DatanodeStatus) -> Option<bool> {
     if node.liveness != Liveness::Live {
         return None;
     }
-    let asked = dfs.manage(ReplicaAt { node: node.node, addr: node.addr }, Manage::Encryption);
+    let asked = dfs.admin().manage(ReplicaAt { node: node.node, addr: node.addr }, Manage::Encryption);
     let Ok(Ok(ManageReply::Encryption(volumes))) = timeout(ANSWER_DEADLINE, asked).await else { return None };
     Some(volumes.iter().all(|(_, protection)| *protection != Protection::None))
 }
 
 impl Survey {
     async fn repeat(&mut self, dfs: &Dfs) -> Result {
-        let status = dfs.status_any().await?;
+        let status = dfs.admin().status_any().await?;
         // Only the leader knows the datanodes. The previous answers count during an election.
         if status.leader != Some(status.from) {
             return Ok(());

@@ -4,9 +4,7 @@
 pub mod terms;
 
 use dfs_client::admin::Setting;
-use dfs_client::api::history::protection::{
-    self, FileChange, LEGAL_HOLD, ProtectionChange, RetentionEnd, RetentionMode,
-};
+use dfs_client::api::history::protection::{FileChange, LEGAL_HOLD, ProtectionChange, RetentionEnd, RetentionMode};
 use dfs_client::api::time::ClusterTime;
 use dfs_client::files::reserved::{S3_EXPIRED, S3_RELEASED};
 use dfs_client::proto::codec;
@@ -78,7 +76,7 @@ fn decide(present: State, wanted: Wanted) -> Result<(FileChange, Option<&'static
 impl Store {
     /// The leader repeats these checks, but only after an upload has been stored.
     pub async fn require_may_lock(&self, end: Option<RetentionEnd>) -> Result {
-        let settings = Box::pin(self.dfs.settings()).await?;
+        let settings = Box::pin(self.dfs.admin().settings()).await?;
         if !settings.contains(&(Setting::S3ObjectLock, 1)) {
             return Err(refuse!(NotImplemented, "Object lock needs the cluster setting s3-object-lock."));
         }
@@ -154,7 +152,7 @@ impl Store {
     }
 
     pub async fn lock_state(&self, lockable: Option<InodeId>) -> Result<State> {
-        let found = protection::of_files(&self.dfs, &Caller::ROOT, lockable.as_slice()).await?;
+        let found = self.dfs.file_protections(&Caller::ROOT, lockable.as_slice()).await?;
         let found = found.into_values().next().unwrap_or_default();
         Ok(State {
             retention: found.state.lock.map(|(mode, _)| mode).zip(found.until),
@@ -209,7 +207,7 @@ impl Store {
         // A mount may still buffer a part of a file that it has written.
         let may_be_partial =
             !key.is_directory && seen.entry.is_none() && seen.lockable.is_none() && seen.object.lacks_record();
-        if may_be_partial && Box::pin(protection::flush_writers(&self.dfs, seen.object.attr.inode)).await? > 0 {
+        if may_be_partial && Box::pin(self.dfs.flush_writers(seen.object.attr.inode)).await? > 0 {
             return Err(refuse!(SlowDown, "A mount did not store its buffered writes in time. Try again."));
         }
         let mut change = self.begin_change(writer, (target.bucket, place.bucket()), key, versioning).await?;
@@ -259,6 +257,6 @@ impl Store {
     }
 
     async fn change_protection(&self, file: InodeId, change: FileChange) -> Result {
-        protection::change(&self.dfs, &Caller::ROOT, ProtectionChange::File { file, change }).await.map_err(refusal)
+        self.dfs.change_protection(&Caller::ROOT, ProtectionChange::File { file, change }).await.map_err(refusal)
     }
 }

@@ -9,7 +9,6 @@ pub mod quota;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use dfs_client::api::{groups, junctions};
 use dfs_client::proto::msg::meta::Op;
 use dfs_client::{
     Attr, Caller, Condition, Dfs, ErrorKind, File, InodeId, Name, NamedEntry, NewFile, RenameMode, SetAttr, XattrMode,
@@ -115,8 +114,8 @@ impl Store {
     }
 
     async fn home(&self, bucket: InodeId) -> Result<Home<'_>> {
-        Ok(match junctions::is_junction(&self.dfs, bucket) {
-            true => Home { dfs: Box::pin(groups::handle_at(&self.dfs, bucket)).await?, path: &[] },
+        Ok(match self.dfs.is_junction(bucket) {
+            true => Home { dfs: Box::pin(self.dfs.group_handle_at(bucket)).await?, path: &[] },
             false => self.common_home(),
         })
     }
@@ -338,7 +337,7 @@ pub async fn expire(store: &Store, expiry: Duration) {
                 u64::try_from(now_s.saturating_sub(entry.attr.mtime.secs)).is_ok_and(|idle_s| idle_s > kept.as_secs())
             };
             let mut purged = store.purge_in(store.common_home(), "", is_due).await?;
-            for (group, dfs) in groups::handles(&store.dfs).await?.into_iter().skip(1) {
+            for (group, dfs) in store.dfs.group_handles().await?.into_iter().skip(1) {
                 match store.purge_in(Home { dfs, path: &[] }, "", is_due).await {
                     Ok(more) => purged += more,
                     Err(Error(error)) => debug!(%error, %group, "cannot look for abandoned multipart uploads"),

@@ -9,7 +9,6 @@ use dfs_proto::{ErrorKind, NodeId, SessionId};
 
 pub use super::feed::records::Meaning;
 use crate::api::dfs::Dfs;
-use crate::api::leader::ask_leader;
 use crate::error::Result;
 
 /// A feed at its size limit drops its oldest records while they are read. The reader then continues at the new start.
@@ -74,7 +73,7 @@ impl Blame {
     /// `NotSupported` while the feed is off, and `Stale` if it keeps dropping records faster than they can be read.
     pub async fn next(&mut self) -> Result<Option<(Vec<AuthoredChange>, bool)>> {
         while let Some(from) = self.position {
-            match ask_leader(&self.dfs, calls::Blame { from }).await {
+            match self.dfs.ask_leader(calls::Blame { from }).await {
                 Ok(mut page) => {
                     self.position = page.next.map(Some);
                     page.list.iter_mut().for_each(|change| self.complete(change));

@@ -49,7 +49,7 @@ impl Paths {
 
     async fn targets(&self, handle: &Dfs) -> Result<Vec<Target>> {
         let page = |from| async move {
-            let reply = super::ask(handle, JunctionRequest::Targets { from }).await?;
+            let reply = handle.ask_about_junctions(JunctionRequest::Targets { from }).await?;
             expect_reply!(reply, JunctionReply::Targets { list, next } => (list, next), "Targets")
         };
         if self.is_root { all_pages(JunctionId(0), "Targets", page).await } else { Ok(Vec::new()) }
@@ -96,7 +96,7 @@ impl Paths {
             return Ok(items);
         }
         let directories: Vec<_> = items.iter().map(directory).collect();
-        let found = super::containing(handle, &directories).await?;
+        let found = handle.junctions_containing(&directories).await?;
         let kept = items.into_iter().zip(found).filter(|(_, id)| id.is_some_and(|id| self.junctions.contains_key(&id)));
         Ok(kept.map(|(item, _)| item).collect())
     }

@@ -12,7 +12,7 @@ impl Dfs {
     pub(in crate::api) async fn separate_inherited(&self, effective_policy: &mut EffectivePolicy) -> Result<()> {
         let Some(entry) = effective_policy.directories.first_mut() else { return Ok(()) };
         let Some(from) = JunctionId::of_target(entry.directory) else { return Ok(()) };
-        let reply = super::ask(self.at(from.target()).await?, JunctionRequest::Targets { from }).await?;
+        let reply = self.at(from.target()).await?.ask_about_junctions(JunctionRequest::Targets { from }).await?;
         let JunctionReply::Targets { list, .. } = reply else { return Err(unexpected_answer("Targets")) };
         if let Some(target) = list.into_iter().find(|it| it.id == from && it.own_policy != entry.policy) {
             entry.policy = target.own_policy;

@@ -9,9 +9,7 @@ use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name, XattrKinds, XattrName};
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 
-use crate::api::announced::announced;
 use crate::api::dfs::Dfs;
-use crate::api::history::protection;
 use crate::api::trees::RemoveOptions;
 use crate::error::{Error, Result, Tolerate};
 use crate::files::entries::Entries;
@@ -41,7 +39,7 @@ impl Dfs {
 
     pub(super) async fn remove_junction(&self, caller: &Caller, junction: JunctionId) -> Result<()> {
         self.at(junction.target()).await?.client.send_queued().await?;
-        super::ask(self, JunctionRequest::Remove { caller: caller.clone(), junction }).await.map(drop)
+        self.ask_about_junctions(JunctionRequest::Remove { caller: caller.clone(), junction }).await.map(drop)
     }
 
     pub(super) async fn require_removable(&self, caller: &Caller, parent: InodeId, inode: InodeId) -> Result<()> {
@@ -70,7 +68,7 @@ impl Dfs {
                 self.require_removable(caller, junction.parent, junction.id.target()).await?;
                 tops.push(junction.id.target());
             }
-            if !protection::of_files(self, caller, &tops).await?.is_empty() {
+            if !self.file_protections(caller, &tops).await?.is_empty() {
                 return Err(Error::new(ErrorKind::NotPermitted, "the tree contains a file with a lock or a hold"));
             }
             for (dfs, targets) in self.by_group(tops, |target| *target).await? {
@@ -81,7 +79,7 @@ impl Dfs {
                 // A junction can be a versioned bucket, which goes as a whole although its entries go one by one.
                 let may_be_bucket = self.getattr(caller, target).await?.xattrs.contains(XattrKinds::OTHER);
                 let locked = Vec::from_iter(may_be_bucket.then_some(target));
-                announced(self, locked, Box::pin(self.empty(caller, target, options))).await?;
+                self.with_restore_lock(locked, Box::pin(self.empty(caller, target, options))).await?;
                 self.remove_junction(caller, junction.id).await?;
             }
             Ok(())

@@ -7,7 +7,6 @@ use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
 
 use super::removal::WRITE;
 use crate::api::dfs::Dfs;
-use crate::api::history::protection;
 use crate::boxed::Boxed;
 use crate::error::{Error, Result};
 
@@ -72,7 +71,7 @@ impl Dfs {
             return Err(Error::new(ErrorKind::AccessDenied, text));
         }
         let targets: Vec<_> = junctions.iter().map(|junction| junction.id.target()).collect();
-        Ok(!protection::of_files(self, &viewer, &targets).await?.is_empty())
+        Ok(!self.file_protections(&viewer, &targets).await?.is_empty())
     }
 }
 

@@ -8,7 +8,6 @@ use dfs_proto::msg::history::{Snapshot, listed_directory, listing_of};
 use dfs_proto::msg::meta::{DirEntry, DirPage};
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, SnapshotId};
 
-use super::find_copies;
 use crate::api::dfs::Dfs;
 use crate::boxed::Boxed;
 use crate::error::{Error, Result};
@@ -32,7 +31,7 @@ impl Dfs {
             let mut roots = Vec::from_iter(all.iter().map(|snapshot| snapshot.directory));
             roots.sort_unstable();
             roots.dedup();
-            let original = find_copies(self, &roots).await?.into_iter().find(|moved| moved.copy == directory);
+            let original = self.find_moved_copies(&roots).await?.into_iter().find(|moved| moved.copy == directory);
             all.retain(|snapshot| original.is_some_and(|moved| moved.original == snapshot.directory));
             Result::Ok(all)
         };

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use dfs_client::api::moved::ask;
 use dfs_client::files::entries::Entries;
 use dfs_client::files::reserved::Purpose;
 use dfs_client::{Dfs, Result};
@@ -25,7 +24,7 @@ pub(crate) async fn record(dfs: &Dfs, tops: (InodeId, InodeId)) -> Result<()> {
     while !level.is_empty() {
         for page in level.chunks(EXAMINED_MAX) {
             let pairs = page.iter().map(|(old, new)| (present(*old), present(*new))).collect();
-            ask(dfs, MigrationRequest::RecordCopies { top, pairs }).await?;
+            dfs.ask_about_migration(MigrationRequest::RecordCopies { top, pairs }).await?;
         }
         let next = Mutex::new(Vec::new());
         let pair = async |(old, new): (InodeId, InodeId)| {

@@ -1,7 +1,5 @@
 //! What a move would carry, and why it would be refused.
 
-use dfs_client::api::junctions::is_junction;
-use dfs_client::api::moved::ask;
 use dfs_client::error::unexpected_answer;
 use dfs_client::{Error, Result};
 use dfs_proto::msg::migration::{EXAMINED_MAX, MigrationReply, MigrationRequest, Survey};
@@ -48,14 +46,14 @@ impl Migration<'_> {
     /// Estimates how many more bytes the datanodes need for the rest of the copy, including its replicas.
     pub async fn missing_bytes(&self) -> Result<u64> {
         let (dfs, top) = (self.dfs, self.directory().await?);
-        if !survey(dfs, top).await?.obstacles.is_empty() || is_junction(dfs, top) {
+        if !survey(dfs, top).await?.obstacles.is_empty() || dfs.is_junction(top) {
             return Ok(0);
         }
         let mut needed = self.stored_bytes(top).await?;
         if let Some(copy) = Stage::find(dfs, top).await?.and_then(|stage| stage.copy) {
             needed = needed.saturating_sub(self.stored_bytes(copy).await?);
         }
-        let copies = u64::from(dfs.status_any().await?.default_replication.max(1));
+        let copies = u64::from(dfs.admin().status_any().await?.default_replication.max(1));
         Ok(needed.saturating_sub(dfs.statfs_of_group().await?.free_bytes.saturating_mul(copies)))
     }
 
@@ -95,7 +93,7 @@ impl Migration<'_> {
         let mut plan = Plan { survey: survey(self.dfs, top).await?, snapshots: 0 };
         let (obstacles, names) = (&mut plan.survey.obstacles, names_of(self.path)?);
         for page in suspects.chunks(EXAMINED_MAX) {
-            match ask(self.dfs, MigrationRequest::Examine { top, inodes: page.to_vec() }).await? {
+            match self.dfs.ask_about_migration(MigrationRequest::Examine { top, inodes: page.to_vec() }).await? {
                 MigrationReply::Obstacles(found) if found.is_empty() => continue,
                 MigrationReply::Obstacles(found) => obstacles.extend(found),
                 _ => return Err(unexpected_answer("Examine")),

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dfs_client::api::moved::ask;
 use dfs_client::{Dfs, Error, Result};
 use dfs_proto::msg::migration::{Binding, MigrationRequest};
 use dfs_proto::{ErrorKind, InodeId};
@@ -54,7 +53,8 @@ pub(crate) async fn configure(
     let mut wanted = BTreeMap::from_iter(survey(dfs, copy).await?.bindings.iter().map(|it| (it.directory, Vec::new())));
     wanted.extend(pairs.iter().map(|(binding, directory)| (*directory, binding.settings.clone())));
     let set = async |(directory, settings): (InodeId, Vec<u8>)| {
-        ask(dfs.at(copy).await?, MigrationRequest::Configure { directory, settings, only_policy }).await.map(drop)
+        let request = MigrationRequest::Configure { directory, settings, only_policy };
+        dfs.at(copy).await?.ask_about_migration(request).await.map(drop)
     };
     for_each(wanted, PARALLEL, |one| Box::pin(set(one))).await?;
     Ok(pairs)

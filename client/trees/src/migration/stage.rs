@@ -1,6 +1,5 @@
 //! The private directory in `/` that holds the copy, and by which a later command finds an interrupted move.
 
-use dfs_client::api::junctions;
 use dfs_client::files::reserved::{MOVE_COPY, MOVE_IN_PROGRESS};
 use dfs_client::{Dfs, Error, MakeOptions, RemoveOptions, Result, Tolerate};
 use dfs_proto::msg::groups::GroupId;
@@ -84,10 +83,10 @@ impl Stage {
 
     /// The copy inherits the policy that it will have in `parent`.
     pub async fn ensure_junction(&self, dfs: &Dfs, parent: InodeId, group: GroupId) -> Result<InodeId> {
-        dfs.set_policy(self.directory, dfs.effective_policy(parent).await?.policy).await?;
+        dfs.admin().set_policy(self.directory, dfs.effective_policy(parent).await?.policy).await?;
         let copy = match self.junction(dfs).await? {
             Some(copy) => copy,
-            None => junctions::add(dfs, &ROOT, self.directory, &Name::new(COPY)?, group, 0o700, 0).await?.inode,
+            None => dfs.admin().add_junction(&ROOT, self.directory, &Name::new(COPY)?, group, 0o700, 0).await?.inode,
         };
         let (name, value) = (XattrName::new(MOVE_COPY)?, XattrValue::new(copy.0.to_string())?);
         dfs.set_xattr(&ROOT, self.directory, &name, value, XattrMode::Set).await?;

@@ -2,7 +2,6 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use dfs_client::api::raw::fill;
 use dfs_client::{Dfs, File, MakeOptions, OpenMode, Result, Tolerate};
 use dfs_meta::machine::reserved::{
     MIRROR_CLAIMED as CLAIMED, MIRROR_HOLDER, MIRROR_UNFINISHED as UNFINISHED, is_marked_by_mirror,
@@ -140,9 +139,9 @@ impl Content<'_> {
     async fn write(&self, file: &File, new: &TreeEntry, before: Option<(&Attr, &Attr)>) -> Result<()> {
         let (dfs, want) = (self.target, &new.attr);
         match &self.origin {
-            Origin::Local => fill(dfs, &ROOT, file, want).await?,
+            Origin::Local => dfs.share_content(&ROOT, file, want).await?,
             Origin::Remote(transfer, seed) => match self.equal_file(seed.as_ref(), new).await? {
-                Some(equal) => fill(dfs, &ROOT, file, &equal).await?,
+                Some(equal) => dfs.share_content(&ROOT, file, &equal).await?,
                 None => transfer.send(file, want, before).await?,
             },
         }

@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use dfs_client::api::history::protection;
 use dfs_client::files::acl::is_acl;
 use dfs_client::files::reserved::{HDFS_NAMES, MIRROR_NAMES};
 use dfs_client::{Dfs, Error, MakeOptions, Result, Tolerate};
@@ -147,14 +146,14 @@ async fn has_subtree(dfs: &Dfs) -> Result<bool> {
 
 async fn has_registry(dfs: &Dfs) -> Result<bool> {
     if has_subtree(dfs).await? {
-        return Ok(Box::pin(protection::hdfs_name(dfs, 0)).await?.0);
+        return Ok(Box::pin(dfs.hdfs_name(0)).await?.0);
     }
     Ok(registry(dfs, InodeId::ROOT).await?.is_some())
 }
 
 async fn name_of(dfs: &Dfs, id: u32) -> Result<Option<Vec<u8>>> {
     if has_subtree(dfs).await? {
-        return Ok(Box::pin(protection::hdfs_name(dfs, id)).await?.1);
+        return Ok(Box::pin(dfs.hdfs_name(id)).await?.1);
     }
     let Some(registry) = registry(dfs, InodeId::ROOT).await? else { return Ok(None) };
     let Some(link) = entry(dfs, registry, &Name::new(id.to_string())?).await? else { return Ok(None) };

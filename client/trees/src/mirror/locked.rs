@@ -2,7 +2,6 @@
 //!
 //! A mirror can leave only S3 versions in place, because their names are unique. The source may reuse any other name.
 
-use dfs_client::api::history::{flush_for, protection};
 use dfs_client::files::reserved::{S3_HISTORY, S3_VERSIONING};
 use dfs_client::{Dfs, Error, Result};
 use dfs_proto::msg::history::{TreeEntry, present};
@@ -53,7 +52,7 @@ impl Site {
             return Ok(());
         }
         if let Some(from) = from {
-            flush_for(dfs, &ROOT, to, from).await?;
+            dfs.flush_mounts_for(&ROOT, to, from).await?;
         }
         let mut delta = Delta::load(dfs, from, to).await?;
         Box::pin(delta.fit(junctions)).await?;
@@ -116,7 +115,7 @@ impl Site {
 
     pub(super) async fn is_protected(&self, inode: InodeId) -> Result<bool> {
         let (dfs, inode) = (&self.dfs, present(inode));
-        Ok(!protection::of_files(dfs, &ROOT, &[inode]).await?.is_empty()
+        Ok(!dfs.file_protections(&ROOT, &[inode]).await?.is_empty()
             || (dfs.knows_groups() && Box::pin(dfs.has_locked_junction(&ROOT, inode)).await?))
     }
 }

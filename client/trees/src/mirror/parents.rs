@@ -1,6 +1,5 @@
 //! Compares the parents of a mirror's two directories, because a pass does not copy their permissions.
 
-use dfs_client::api::history::protection::closed_parents;
 use dfs_client::{AccessAcl, Result};
 use dfs_proto::msg::gateway::FilePermissions;
 use dfs_proto::{Attr, XattrKinds};
@@ -22,11 +21,11 @@ impl Mirror<'_> {
     /// Whether a user whom a parent keeps out of the source may be able to enter the target.
     pub async fn widens_access(&self) -> Result<bool> {
         let (source, target) = (self.source, self.target);
-        let mut guards = closed_parents(&target.dfs, target.directory).await?;
+        let mut guards = target.dfs.closed_parents(target.directory).await?;
         // The target gets these permissions.
         guards.push(source.permissions(&source.dfs.getattr(&ROOT, source.directory).await?).await?);
         let is_matched = |parent: &FilePermissions| is_open(parent) || guards.iter().any(|it| is_as_strict(it, parent));
-        Ok(!closed_parents(&source.dfs, source.directory).await?.iter().all(is_matched))
+        Ok(!source.dfs.closed_parents(source.directory).await?.iter().all(is_matched))
     }
 }
 

@@ -1,7 +1,7 @@
 //! One of a mirror's directories, with its snapshots and its lock.
 
-use dfs_client::api::history::protection::{self, MIRROR_HOLD, ProtectionChange};
-use dfs_client::api::junctions::{self, Junction};
+use dfs_client::api::history::protection::{MIRROR_HOLD, ProtectionChange};
+use dfs_client::api::junctions::Junction;
 use dfs_client::api::time::ClusterTime;
 use dfs_client::files::entries::Entries;
 use dfs_client::files::reserved::Purpose;
@@ -78,7 +78,7 @@ impl Site {
     }
 
     pub(super) fn identity_of(&self, directory: InodeId) -> u32 {
-        let (cluster, _) = dfs_client::api::restart::identity(&self.dfs);
+        let (cluster, _) = self.dfs.identity();
         let hash = blake3::Hasher::new().update(&cluster.0).update(&directory.0.to_be_bytes()).finalize();
         u32::from_be_bytes(std::array::from_fn(|at| hash.as_bytes()[at]))
     }
@@ -101,7 +101,7 @@ impl Site {
             true => ProtectionChange::HoldForMirror { snapshot },
             false => ProtectionChange::Release { snapshot, name: MIRROR_HOLD.into() },
         };
-        protection::change(&self.dfs, &ROOT, change).await.tolerate(&[NotFound, NotPermitted, TooBig]).map(drop)
+        self.dfs.change_protection(&ROOT, change).await.tolerate(&[NotFound, NotPermitted, TooBig]).map(drop)
     }
 
     pub(super) async fn remove<'a>(&self, records: impl IntoIterator<Item = &'a Record>) -> Result<()> {
@@ -178,7 +178,7 @@ impl Site {
 
     /// The junctions below the directory or one of its snapshots.
     pub(super) async fn junctions(&self, top: InodeId) -> Result<Vec<Junction>> {
-        Box::pin(junctions::below(&self.dfs, &ROOT, top)).await
+        Box::pin(self.dfs.list_junctions_below(&ROOT, top)).await
     }
 
     pub(super) async fn require_empty(&self) -> Result<()> {

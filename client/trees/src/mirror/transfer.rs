@@ -158,7 +158,8 @@ async fn mapped(dfs: &Dfs, attr: &Attr) -> Result<Vec<Range<u64>>> {
     if attr.mapped_bytes == 0 || attr.mapped_bytes == attr.size_bytes {
         return Ok(std::iter::once(0..attr.mapped_bytes).collect());
     }
-    Ok(dfs.file_info(attr.inode).await?.extents.iter().map(|extent| extent.file_offset..extent.file_end()).collect())
+    let info = dfs.admin().file_info(attr.inode).await?;
+    Ok(info.extents.iter().map(|extent| extent.file_offset..extent.file_end()).collect())
 }
 
 /// Divides the changed ranges into pieces of data, each an offset and a length, and holes.

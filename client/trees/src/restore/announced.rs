@@ -1,6 +1,5 @@
 //! Selects the directories on which a restore announces itself to the leaders.
 
-use dfs_client::api::junctions::is_junction;
 use dfs_proto::msg::history::present;
 use dfs_proto::{FileKind, InodeId, XattrKinds};
 
@@ -18,7 +17,7 @@ impl Restore {
             Some((parent, _)) if top.kind != FileKind::Directory => *parent,
             _ => present(top.inode),
         };
-        let junctions = entries.filter(|attr| is_junction(&self.dfs, attr.inode)).map(|attr| present(attr.inode));
+        let junctions = entries.filter(|attr| self.dfs.is_junction(attr.inode)).map(|attr| present(attr.inode));
         junctions.chain([top]).collect()
     }
 }

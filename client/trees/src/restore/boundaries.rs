@@ -1,6 +1,5 @@
 //! Refuses a restore that would remove a junction, add one that it cannot, or move an entry between metadata groups.
 
-use dfs_client::api::junctions::is_junction;
 use dfs_client::files::reserved::Purpose;
 use dfs_client::{Error, Result};
 use dfs_proto::ErrorKind;
@@ -34,7 +33,7 @@ impl Restore {
 
     fn require_no_missing_junction(&self) -> Result<()> {
         let created = self.differences.iter().filter(|it| it.kind == DiffKind::Created).map(Difference::entry);
-        let missing: Vec<_> = created.filter(|entry| is_junction(&self.dfs, entry.attr.inode)).collect();
+        let missing: Vec<_> = created.filter(|entry| self.dfs.is_junction(entry.attr.inode)).collect();
         if missing.is_empty() {
             return Ok(());
         }
@@ -53,7 +52,7 @@ impl Restore {
 
     fn obstacle(&self, difference: &Difference) -> Option<(&'static str, &'static str)> {
         let entry = difference.entry();
-        match (difference.kind, is_junction(&self.dfs, entry.attr.inode)) {
+        match (difference.kind, self.dfs.is_junction(entry.attr.inode)) {
             (DiffKind::Created, true) if self.would_be_nested(entry) => Some((
                 "the snapshot has a junction here, which would now lie inside another junction",
                 "create a plain directory there first with `dfs mkdir`",

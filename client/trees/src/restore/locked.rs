@@ -2,7 +2,6 @@
 
 use std::collections::HashSet;
 
-use dfs_client::api::history::protection;
 use dfs_client::files::reserved::S3_HISTORY;
 use dfs_client::{Dfs, Error, Result};
 use dfs_proto::msg::history::{TreeEntry, present};
@@ -19,7 +18,7 @@ pub(crate) async fn obstacles(dfs: &Dfs, caller: &Caller, differences: &[Differe
         changed.extend(before.as_ref().filter(|it| *kind != DiffKind::Changed || it.attr.kind == FileKind::File));
     }
     let inodes: Vec<_> = changed.iter().map(|entry| present(entry.attr.inode)).collect();
-    let mut locked: HashSet<_> = protection::of_files(dfs, caller, &inodes).await?.into_keys().collect();
+    let mut locked: HashSet<_> = dfs.file_protections(caller, &inodes).await?.into_keys().collect();
     for Difference { kind, before, .. } in differences {
         if let (DiffKind::Renamed, Some(TreeEntry { attr, .. })) = (kind, before)
             && attr.kind == FileKind::Directory

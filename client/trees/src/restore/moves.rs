@@ -3,7 +3,6 @@
 
 use std::collections::HashSet;
 
-use dfs_client::api::moved::find_copy;
 use dfs_client::{Dfs, Error, Result};
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::history::{TreeEntry, present};
@@ -26,7 +25,7 @@ async fn moved<'a>(dfs: &Dfs, [have, want]: &'a [Side; 2]) -> Result<Vec<(&'a Tr
     for old in want.entries.values() {
         let inode = present(old.attr.inode);
         if old.attr.kind == FileKind::Directory && is_in_first(inode) && !existing.contains(&inode) {
-            let copy = find_copy(dfs, inode).await?;
+            let copy = dfs.find_moved_copy(inode).await?;
             found.extend(copy.filter(|copy| existing.contains(copy)).map(|copy| (old, copy)));
         }
     }

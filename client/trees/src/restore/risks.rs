@@ -30,7 +30,7 @@ pub async fn restore_risks(
     caller: &Caller,
     differences: &[Difference],
 ) -> Result<Vec<(RestoreRisk, Vec<u8>)>> {
-    let caller = &dfs_client::api::keys::mapped_caller(dfs, caller).await?;
+    let caller = &dfs.mapped_caller(caller).await?;
     let scheduled = &scheduled_near(dfs, caller, differences).await?;
     let found = &Mutex::new(damaged(dfs, caller, differences).await?);
     let examine = |at: usize| async move {

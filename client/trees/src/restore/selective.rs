@@ -9,8 +9,6 @@ mod trail;
 use std::collections::{BTreeMap, HashMap, HashSet};
 
 use dfs_client::api::history::blame::Selector;
-use dfs_client::api::history::flush_for;
-use dfs_client::api::junctions::is_junction;
 use dfs_client::files::reserved::Purpose;
 use dfs_client::{Dfs, Error, Result};
 use dfs_proto::msg::groups::GroupId;
@@ -97,7 +95,7 @@ impl Selection<'_> {
     /// `InvalidArgument` if the feed does not reach back to the snapshot, and `NotFound` if it has no selected change.
     pub async fn preview(&self, dfs: &Dfs, caller: &Caller) -> Result<SelectiveUndo> {
         let (current, source) = self.tops(dfs, caller).await?;
-        let late = flush_for(dfs, caller, Some(current.unwrap_or(present(source))), source).await?;
+        let late = dfs.flush_mounts_for(caller, Some(current.unwrap_or(present(source))), source).await?;
         Box::pin(self.plan(dfs, caller, (current, source), late)).await
     }
 
@@ -169,8 +167,7 @@ impl Selection<'_> {
             directory = dfs.lookup(caller, directory, name).await?.inode;
         }
         let tops = sides.iter().rev().filter_map(|side| side.entries.values().next());
-        let junctions =
-            sides.iter().flat_map(|side| side.entries.values()).filter(|it| is_junction(dfs, it.attr.inode));
+        let junctions = sides.iter().flat_map(|side| side.entries.values()).filter(|it| dfs.is_junction(it.attr.inode));
         let junctions = junctions.map(|it| (present(it.attr.inode), it.path.clone())).collect();
         Ok(Trail::new(tops.map(|top| present(top.attr.inode)).collect(), way, junctions))
     }

@@ -1,6 +1,5 @@
 //! Gives the directories that a restore creates their quotas, policies, schedules and subtree keys.
 
-use dfs_client::api::moved;
 use dfs_client::boxed::Boxed;
 use dfs_client::error::unexpected_answer;
 use dfs_client::{Dfs, Result};
@@ -138,6 +137,6 @@ fn survey(dfs: &Dfs, directory: InodeId) -> Boxed<'_, Result<Survey>> {
 fn configure(dfs: &Dfs, directory: InodeId, settings: Vec<u8>, only_policy: bool) -> Boxed<'_, Result<()>> {
     Box::pin(async move {
         let group = dfs.at(directory).await?;
-        moved::ask(group, MigrationRequest::Configure { directory, settings, only_policy }).await.map(drop)
+        group.ask_about_migration(MigrationRequest::Configure { directory, settings, only_policy }).await.map(drop)
     })
 }

@@ -2,8 +2,6 @@
 
 use std::collections::{HashMap, HashSet};
 
-use dfs_client::api::junctions;
-use dfs_client::api::raw::fill;
 use dfs_client::files::keep::Access;
 use dfs_client::files::reserved::S3_HISTORY;
 use dfs_client::{Dfs, Error, MakeOptions, OpenMode, Result, Tolerate};
@@ -132,7 +130,7 @@ impl<'a> Restorer<'a> {
                         "another client has changed the file during the restore",
                     ));
                 }
-                Box::pin(fill(dfs, caller, &file, attr)).await?;
+                Box::pin(dfs.share_content(caller, &file, attr)).await?;
             }
             Action::SetAttributes => {
                 let (current, existed) = (dfs.getattr(caller, inode).await?, inode == *identity);
@@ -158,7 +156,7 @@ impl<'a> Restorer<'a> {
                 let replication = self.keeps_replication.then_some(want.attr.replication);
                 let file =
                     dfs.create_nameless(caller, parent, NewFile { mode, replication, ..NewFile::default() }).await?;
-                fill(dfs, caller, &file, &want.attr).await?;
+                dfs.share_content(caller, &file, &want.attr).await?;
                 self.set_attributes(&file.attr(), want, None).await?;
                 self.carrier.carry_past(want, file.inode()).await?;
                 return Ok(dfs.publish(caller, &file, parent, &name, Condition::Absent, Vec::new()).await?.inode);
@@ -168,8 +166,9 @@ impl<'a> Restorer<'a> {
             kind => NewNode::Special(kind, want.attr.rdev),
         };
         let options = MakeOptions { exclusive: true, ..MakeOptions::default() };
-        let made = if self.creates_junctions && junctions::is_junction(dfs, want.attr.inode) {
-            Box::pin(junctions::add(dfs, caller, parent, &name, GroupId::of_inode(want.attr.inode), mode, 0)).await?
+        let made = if self.creates_junctions && dfs.is_junction(want.attr.inode) {
+            Box::pin(dfs.admin().add_junction(caller, parent, &name, GroupId::of_inode(want.attr.inode), mode, 0))
+                .await?
         } else {
             dfs.make(caller, parent, &name, node, mode, options).await?.attr
         };

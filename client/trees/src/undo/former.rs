@@ -4,7 +4,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
 use dfs_client::api::history::blame::Blame;
-use dfs_client::api::history::{available_snapshots, translated};
+use dfs_client::api::history::translated;
 use dfs_client::api::junctions::Paths;
 use dfs_client::{Dfs, Error, Result, Tolerate};
 use dfs_proto::msg::groups::GroupId;
@@ -27,7 +27,7 @@ pub async fn snapshot_at_former_path(
     name: Option<&Name>,
     age: Duration,
 ) -> Result<Option<Snapshot>> {
-    let (names, (mut listed, _)) = (names_of(path)?, available_snapshots(dfs).await?);
+    let (names, (mut listed, _)) = (names_of(path)?, dfs.available_snapshots().await?);
     listed.retain(|snapshot| name.is_none_or(|name| *name == snapshot.name));
     // The feed may be off, or the key may not be allowed to read it.
     let unreadable = [ErrorKind::NotSupported, ErrorKind::NotPermitted, ErrorKind::AccessDenied];

@@ -67,7 +67,7 @@ pub async fn form(dfs: &Dfs, config: &ClusterConfig) -> dfs_client::Result<()> {
         return Ok(());
     }
     let members = config.namenodes.iter().map(|node| admin::Member { node: node.id, addr: node.addr }).collect();
-    match dfs.initialize(members, config.replication, MIN_COPIES.min(config.replication)).await {
+    match dfs.admin().initialize(members, config.replication, MIN_COPIES.min(config.replication)).await {
         Err(error) if error.kind == ErrorKind::Exists => Ok(()),
         done => done,
     }
@@ -94,7 +94,7 @@ pub async fn claim_root(config: &ClusterConfig) -> Result<bool> {
 
 /// Turns the trash of a new cluster on. This changes the root directory, so [`claim_root`] must come first.
 pub async fn start_trash(dfs: &Dfs) -> Result {
-    Ok(dfs.set_trash(Trash { keep_s: TRASH_KEEP_S, ..Trash::default() }).await?)
+    Ok(dfs.admin().set_trash(Trash { keep_s: TRASH_KEEP_S, ..Trash::default() }).await?)
 }
 
 pub struct Waiter<'a> {
@@ -128,7 +128,7 @@ impl Waiter<'_> {
             }
         }
         // A restored cluster can lack the marker too. It is read-only, and keeps the setting of its backup.
-        if has_trash && self.namenodes().await?.trash.is_none() && self.dfs.safe_mode().await?.is_none() {
+        if has_trash && self.namenodes().await?.trash.is_none() && self.dfs.admin().safe_mode().await?.is_none() {
             claim_root(self.config).await?;
             start_trash(self.dfs).await?;
         }

@@ -113,7 +113,7 @@ fn measure(program: &Path, dir: &Path, files: u64, options: &Options, figures: &
     }
     if !options.skip.contains(&Part::Namenode) {
         // The files are not in the log, so the new namenode must get a Raft snapshot.
-        runtime.block_on(async { Dfs::connect(&config, ClientOptions::default()).await?.purge_log().await })?;
+        runtime.block_on(async { Dfs::connect(&config, ClientOptions::default()).await?.admin().purge_log().await })?;
         figures.add(
             "new_namenode_s",
             "an empty namenode becomes a voter, s",

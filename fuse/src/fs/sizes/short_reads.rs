@@ -7,7 +7,6 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use dfs_client::api::tokens;
 use dfs_proto::InodeId;
 use tokio::time::sleep;
 
@@ -67,7 +66,7 @@ impl Truncation {
 impl Fs {
     /// Call it before a truncation, and keep the result until `truncated` has returned.
     pub(in crate::fs) fn begin_truncation(&self, inode: InodeId, size: u64) -> Option<PageLock> {
-        let shortens = tokens::known_size(&self.dfs, inode).is_none_or(|known| size < known);
+        let shortens = self.dfs.known_size(inode).is_none_or(|known| size < known);
         shortens.then(|| self.page_locks.truncation(inode, size))
     }
 
@@ -96,7 +95,7 @@ impl Fs {
             tracing::warn!(%inode, "refused a read of a truncated file, because this kernel could return zeros");
             return Err(Errno::STALE);
         }
-        if tokens::known_size(&self.dfs, inode).is_some_and(|size| read.asked.start > size) {
+        if self.dfs.known_size(inode).is_some_and(|size| read.asked.start > size) {
             self.let_earlier_reads_end(inode, read.asked.start).await;
         }
         if is_truncated && locked.is_overtaken() { Err(Errno::INTERRUPTED) } else { Ok(()) }

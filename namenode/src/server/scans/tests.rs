@@ -120,7 +120,7 @@ impl Cluster {
             mounts: Vec::new(),
         };
         let dfs = Dfs::connect(&config, Options { network, ..Options::default() }).await.unwrap();
-        dfs.initialize(vec![Member { node: NodeId(1), addr: listen }], 3, 2).await.unwrap();
+        dfs.admin().initialize(vec![Member { node: NodeId(1), addr: listen }], 3, 2).await.unwrap();
         Cluster { dfs, stop, leader, _dir: dir }
     }
 
@@ -148,14 +148,15 @@ async fn scans_that_take_more_than_ten_minutes_are_answered_and_not_repeated() {
             release_until(read);
             until("three scans wait", || scans().iter().filter(|scan| is_held(scan)).count() == 3).await;
             // Another request of the same client times out, because the clock jumps before its answer arrives.
-            let _ = tokio::join!(biased; cluster.dfs.status_any(), skip(STALL.as_secs() - 100));
+            let _ = tokio::join!(biased; cluster.dfs.admin().status_any(), skip(STALL.as_secs() - 100));
         }
         assert_eq!(scans().iter().filter(|scan| !scan.is_stopped.load(Ordering::Relaxed)).count(), 3);
         release_until(0);
     };
     let dfs = &cluster.dfs;
-    let plan = dfs.change_admin_state(NodeId(7), AdminStateChange::Decommission, true);
-    let (report, plan, backups, ()) = tokio::join!(dfs.fsck(InodeId::ROOT), plan, dfs.backups(), slow_disk);
+    let plan = dfs.admin().change_admin_state(NodeId(7), AdminStateChange::Decommission, true);
+    let (report, plan, backups, ()) =
+        tokio::join!(dfs.admin().fsck(InodeId::ROOT), plan, dfs.admin().backups(), slow_disk);
     assert_eq!(report.unwrap().counts.directories, 1);
     assert_eq!(plan.unwrap_err().kind, ErrorKind::NotFound);
     assert!(backups.unwrap().list.is_empty());
@@ -174,7 +175,7 @@ fn free_addrs() -> [SocketAddr; 3] {
 async fn the_leader_stops_an_fsck_that_its_client_has_dropped_and_runs_the_next_one() {
     let cluster = Cluster::start(Network::Udp, free_addrs()).await;
     tokio::select! {
-        report = cluster.dfs.fsck(InodeId::ROOT) => panic!("the check was not held: {report:?}"),
+        report = cluster.dfs.admin().fsck(InodeId::ROOT) => panic!("the check was not held: {report:?}"),
         () = until("the check has begun", || scans().len() == 1) => {}
     }
     let dropped = scans().remove(0);
@@ -186,7 +187,7 @@ async fn the_leader_stops_an_fsck_that_its_client_has_dropped_and_runs_the_next_
         until("the next check has begun", || scans().len() == 1).await;
         release_until(0);
     };
-    let (report, ()) = tokio::join!(cluster.dfs.fsck(InodeId::ROOT), release);
+    let (report, ()) = tokio::join!(cluster.dfs.admin().fsck(InodeId::ROOT), release);
     assert_eq!(report.unwrap().problems_total, 0);
     assert!(scans()[0].reads.load(Ordering::Relaxed) > 50);
     cluster.stop().await;

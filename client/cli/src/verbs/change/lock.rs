@@ -5,7 +5,6 @@ mod witness;
 use std::ffi::OsString;
 use std::time::Duration;
 
-use dfs_client::api::groups;
 use dfs_client::{Chance, Dfs, File, MakeOptions, OpenMode};
 use dfs_proto::msg::junctions::FENCING_BYTE;
 use dfs_proto::msg::locks::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
@@ -158,7 +157,7 @@ async fn acquire(remote: &Remote, args: &Args) -> Result<Held> {
                 })??,
             }
         };
-        if !groups::of_inode(dfs, inode).await?.is_first() {
+        if !dfs.group_of_inode(inode).await?.is_first() {
             token = Box::pin(token_of_first_group(dfs)).await?;
             // This fails if the lock has ended meanwhile, in which case its next holder may have a lower token.
             dfs.lock_fenced(session, inode, claim).await?;
@@ -177,7 +176,7 @@ async fn token_of_first_group(dfs: &Dfs) -> Result<u64> {
         (LockOwner { space: LockSpace::Range, number: 1 }, LockRange { first: FENCING_BYTE, last: FENCING_BYTE });
     let claim = LockClaim { owner, range, mode: LockMode::Shared, process: std::process::id() };
     let root = dfs.root().await?;
-    let root = if groups::of_inode(dfs, root).await?.is_first() { root } else { InodeId::ROOT };
+    let root = if dfs.group_of_inode(root).await?.is_first() { root } else { InodeId::ROOT };
     let session = dfs.lock_session_for(root).await?;
     let token = dfs.lock_fenced(session, root, claim).await?;
     dfs.unlock(session, root, owner, range).await?;

@@ -1,7 +1,6 @@
 use std::sync::Arc;
 
 use dfs_client::RemoveOptions;
-use dfs_client::api::junctions::is_junction;
 use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::{ErrorKind, FileKind, InodeId};
 use futures::future::BoxFuture;
@@ -121,7 +120,7 @@ async fn remove_operand(context: &Context, args: &Args, removal: &Arc<Removal>, 
 }
 
 async fn spans_groups(remote: &Remote, directory: InodeId) -> Result<bool> {
-    Ok(is_junction(&remote.dfs, directory) || crate::junctions::lie_below(&remote.dfs, directory).await?)
+    Ok(remote.dfs.is_junction(directory) || crate::junctions::lie_below(&remote.dfs, directory).await?)
 }
 
 struct Removal {

@@ -1,4 +1,3 @@
-use dfs_client::api::rates;
 use dfs_client::{Dfs, Options};
 use dfs_proto::NodeId;
 use dfs_proto::msg::rates::{BYTES_PER_S_MIN, Consumer, LimitChange, Limits, Resource};
@@ -83,7 +82,7 @@ fn parse_bytes(text: &str) -> std::result::Result<Rate, String> {
 
 pub async fn run(context: &Context, args: Args) -> Result {
     let dfs = Dfs::connect(&context.config()?, Options::default()).await?;
-    let limits = rates::limits(&dfs, None).await?;
+    let limits = dfs.admin().rate_limits(None).await?;
     let stored = certificates::find(&Layout::of(None, &context.global.cluster)?.dir, context.config()?.cluster);
     let keys = certificates::holders(&dfs, stored);
     let (target, wanted) = match args.task.unwrap_or(Task::List) {
@@ -102,7 +101,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     };
     let per_s = [Resource::Operations, Resource::Bytes].into_iter().zip(wanted);
     let per_s = per_s.filter_map(|(resource, rate)| Some((resource, rate?.0))).collect();
-    show(context, &rates::limits(&dfs, Some(LimitChange { consumer, per_s })).await?, vec![consumer], &keys)
+    show(context, &dfs.admin().rate_limits(Some(LimitChange { consumer, per_s })).await?, vec![consumer], &keys)
 }
 
 /// Accepts the ID of a key without a record if that key is in use or has a limit.
@@ -113,7 +112,7 @@ async fn find_key(dfs: &Dfs, keys: &[Holder], limits: &Limits, text: &str) -> Re
         }
         return Ok(holder.info.id);
     }
-    let active = rates::users(dfs).await?;
+    let active = dfs.admin().user_activity().await?;
     let is_known =
         |id: &NodeId| limits.0.contains_key(&Consumer::Key(*id)) || active.iter().any(|user| user.key == *id);
     let unknown = || Failure::usage(format!("no key has the name or ID {text}")).hint("`dfs cluster keys` lists them");

@@ -1,4 +1,3 @@
-use dfs_client::api::junctions::is_junction;
 use dfs_proto::class::Class;
 use dfs_proto::erasure::Scheme;
 use dfs_proto::limits::REPLICATION_MAX;
@@ -138,7 +137,7 @@ async fn change(context: &Context, remote: &Remote, path: &DfsPath, set: Option<
     let old = own.map(|own| own.policy).unwrap_or_default();
     let current = remote.dfs.effective_policy(inode).await?.policy;
     let policy = set.map(|set| set.parts(context, &current).or(&old)).unwrap_or_default();
-    remote.dfs.set_policy(inode, policy).await.map_err(|error| Failure::from(error).at(path))?;
+    remote.dfs.admin().set_policy(inode, policy).await.map_err(|error| Failure::from(error).at(path))?;
     let effective_policy =
         quota_domains::await_tree(context, remote, inode, set.is_some_and(|set| set.no_wait)).await?;
     if effective_policy.policy.storage.is_some() {
@@ -174,7 +173,7 @@ fn small_classes(policy: &Policy, datanodes_with: impl Fn(&Class) -> usize) -> V
 async fn get(context: &Context, remote: &Remote, path: &DfsPath) -> Result {
     let mut effective_policy = remote.dfs.effective_policy(remote.stat(path).await?.inode).await?;
     // Only the answer for a junction itself says which parts it inherits.
-    if let Some(top) = effective_policy.directories.pop_if(|top| is_junction(&remote.dfs, top.directory)) {
+    if let Some(top) = effective_policy.directories.pop_if(|top| remote.dfs.is_junction(top.directory)) {
         effective_policy.directories.extend(remote.dfs.effective_policy(top.directory).await?.directories);
     }
     if context.out.json {
@@ -201,7 +200,7 @@ async fn get(context: &Context, remote: &Remote, path: &DfsPath) -> Result {
 }
 
 async fn list(context: &Context, remote: &Remote) -> Result {
-    let mut directories = remote.dfs.quota_domains().await?;
+    let mut directories = remote.dfs.admin().quota_domains().await?;
     directories.retain(|(_, quota_domain)| quota_domain.policy.is_set());
     if context.out.json {
         let policies: Vec<Value> =

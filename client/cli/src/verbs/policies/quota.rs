@@ -2,7 +2,7 @@ mod owners;
 
 use std::time::Duration;
 
-use dfs_client::api::owners::{OwnerChange, UNLIMITED, counts_owners};
+use dfs_client::api::owners::{OwnerChange, UNLIMITED};
 use dfs_proto::msg::policy::{ALLOWANCE_MS, Quota, QuotaDomain};
 use serde_json::{Value, json};
 
@@ -139,7 +139,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
                 let quotas = paths.into_iter().zip(effective_policy.directories).collect();
                 print(context, remote, quotas, &format!("{path} has no quota")).await
             }
-            Task::List => print(context, remote, remote.dfs.quota_domains().await?, "no directory has a quota").await,
+            Task::List => {
+                print(context, remote, remote.dfs.admin().quota_domains().await?, "no directory has a quota").await
+            }
         })
         .await
 }
@@ -170,7 +172,7 @@ async fn set(
     let old = own.map(|own| own.quota).unwrap_or_default();
     let quota =
         Quota { bytes: bytes.map_or(old.bytes, |limit| limit.0), files: files.map_or(old.files, |limit| limit.0) };
-    remote.dfs.set_quota(inode, quota).await.map_err(|error| Failure::from(error).at(path))?;
+    remote.dfs.admin().set_quota(inode, quota).await.map_err(|error| Failure::from(error).at(path))?;
     if quota.is_set() && !no_wait {
         // Until then, clients may use allowances from before the change.
         tokio::time::sleep(Duration::from_millis(ALLOWANCE_MS)).await;
@@ -191,14 +193,13 @@ async fn set(
 
 async fn print(context: &Context, remote: &Remote, mut quotas: Vec<(Vec<u8>, QuotaDomain)>, if_none: &str) -> Result {
     for (path, quota_domain) in quotas.iter().take(if context.out.json { 0 } else { NOTED_MAX }) {
-        if counts_owners(&remote.dfs, quota_domain.directory).await.unwrap_or(false) {
+        if remote.dfs.counts_owners(quota_domain.directory).await.unwrap_or(false) {
             context.out.note(format!("{} counts by owner; see `dfs quota report`", quota_domains::cell(context, path)));
         }
     }
     quotas.retain(|(_, quota_domain)| quota_domain.quota.is_set());
     let directories: Vec<_> = quotas.iter().map(|(_, quota_domain)| quota_domain.directory).collect();
-    let quotas: Vec<_> =
-        quotas.into_iter().zip(dfs_client::api::policy::snapshot_bytes(&remote.dfs, &directories).await?).collect();
+    let quotas: Vec<_> = quotas.into_iter().zip(remote.dfs.snapshot_bytes(&directories).await?).collect();
     if context.out.json {
         let quotas: Vec<Value> =
             quotas.iter().map(|((path, quota_domain), held)| object(path, quota_domain, *held)).collect();

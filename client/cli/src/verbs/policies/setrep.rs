@@ -55,7 +55,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
 /// The replication does not apply to encoded chunks. Warns once, for the first operand whose policy encodes them. The
 /// change has been made by now, so a request that fails here is no failure of the command.
 async fn warn_of_erasure_coding(context: &Context, args: &Args, remote: &Remote) {
-    if !remote.dfs.stripe_status().await.is_ok_and(|status| status.counts.coded > 0) {
+    if !remote.dfs.admin().stripe_status().await.is_ok_and(|status| status.counts.coded > 0) {
         return;
     }
     let paths = operands::expand_all(context, remote, &args.paths, Effect::Reads, &mut Tally::default()).await;
@@ -93,7 +93,7 @@ async fn wait(context: &Context, args: &Args, remote: &Remote) -> Result {
 /// replication factor shares the chunk. Ctrl-C or an unreachable cluster ends the wait.
 async fn wait_for_file(remote: &Remote, inode: InodeId) -> Result {
     loop {
-        let info = remote.dfs.file_info(inode).await?;
+        let info = remote.dfs.admin().file_info(inode).await?;
         let short = info.chunks.iter().filter(|chunk| chunk.sealed).any(|chunk| {
             let live = chunk.replicas.iter().filter(|(_, liveness)| *liveness == Liveness::Live).count();
             live != usize::from(chunk.target)

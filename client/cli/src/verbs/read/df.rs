@@ -1,6 +1,4 @@
 use dfs_client::Dfs;
-use dfs_client::api::groups::handle_at;
-use dfs_client::api::leader::ask_leader;
 use dfs_proto::InodeId;
 use dfs_proto::msg::compression::{CompressionReply, CompressionRequest, Saving};
 use serde_json::json;
@@ -26,7 +24,7 @@ pub struct Args {
 
 /// `None` if the leader is too old, or the key is restricted.
 async fn saving(dfs: &Dfs) -> Option<Saving> {
-    match ask_leader(dfs, CompressionRequest::Total).await {
+    match dfs.ask_leader(CompressionRequest::Total).await {
         Ok(CompressionReply::Total(saving)) => Some(saving),
         _ => None,
     }
@@ -39,7 +37,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
             let inode = remote.stat(&args.path).await?.inode;
             let mut space = remote.dfs.space_of(&remote.caller, inode).await?;
             let trash = DatanodeTrash::ask(&remote.dfs).await;
-            let own = handle_at(&remote.dfs, inode).await?;
+            let own = remote.dfs.group_handle_at(inode).await?;
             let (mut classes, mut saving) = (placement::classes(&own).await, saving(&own).await);
             for (group, dfs) in if inode == InodeId::ROOT { groups::further(&remote.dfs).await? } else { Vec::new() } {
                 space.files += groups::promptly(group, dfs.statfs()).await?.files;

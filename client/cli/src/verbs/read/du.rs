@@ -88,10 +88,10 @@ struct Coded {
 
 impl Coded {
     async fn new(remote: &Remote) -> Coded {
-        let has_stripes = remote.dfs.stripe_status().await.is_ok_and(|status| status.counts.coded > 0);
+        let has_stripes = remote.dfs.admin().stripe_status().await.is_ok_and(|status| status.counts.coded > 0);
         let has_stripes = has_stripes || crate::groups::further(&remote.dfs).await.is_ok_and(|all| !all.is_empty());
         // A restricted key may not ask about any file.
-        let is_possible = has_stripes && remote.dfs.coded_shares(&[InodeId::ROOT]).await.is_ok();
+        let is_possible = has_stripes && remote.dfs.admin().coded_shares(&[InodeId::ROOT]).await.is_ok();
         Coded { is_possible, files: Vec::new() }
     }
 
@@ -103,7 +103,7 @@ impl Coded {
 
     async fn correct(&mut self, remote: &Remote, total: &mut Sum, part: &mut Option<(DfsPath, Sum)>) -> Result {
         let (inodes, replications): (Vec<InodeId>, Vec<u8>) = self.files.drain(..).unzip();
-        for (share, replication) in remote.dfs.coded_shares(&inodes).await?.into_iter().zip(replications) {
+        for (share, replication) in remote.dfs.admin().coded_shares(&inodes).await?.into_iter().zip(replications) {
             for sum in part.iter_mut().map(|(_, sum)| sum).chain([&mut *total]) {
                 let replicated = share.coded_bytes * u64::from(replication);
                 sum.stored_bytes = (sum.stored_bytes + share.stored_bytes).saturating_sub(replicated);
@@ -145,7 +145,7 @@ async fn has_coded_subtree(remote: &Remote, directory: InodeId) -> bool {
     if !Coded::new(remote).await.is_possible {
         return false;
     }
-    let all = remote.dfs.quota_domains().await.unwrap_or_default();
+    let all = remote.dfs.admin().quota_domains().await.unwrap_or_default();
     let Some((top, _)) = all.iter().find(|(_, quota_domain)| quota_domain.directory == directory) else { return true };
     let prefix = [&top[..], &b"/"[..]].concat();
     all.iter().any(|(path, quota_domain)| is_coded(&quota_domain.policy) && path.starts_with(&prefix))

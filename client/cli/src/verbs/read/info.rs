@@ -49,7 +49,7 @@ async fn print_file(context: &Context, remote: &Remote, names: &NodeNames, path:
     if attr.kind != FileKind::File {
         return Err(Failure::of(ErrorKind::InvalidArgument, "not a regular file"));
     }
-    let info = remote.dfs.file_info(attr.inode).await?;
+    let info = remote.dfs.admin().file_info(attr.inode).await?;
     let status = crate::cluster_status::ask(&remote.dfs).await?;
     let verified = Verified::ask(&remote.dfs, &status, &info).await;
     let stripes = Stripes::ask(&remote.dfs, attr.inode, &info).await?;
@@ -112,7 +112,7 @@ impl Verified {
             let mut found = Vec::new();
             for page in chunks.chunks(SHARD_PAGE_MAX) {
                 let request = Manage::Replicas { chunks: page.to_vec() };
-                let answer = dfs.manage(ReplicaAt { node: node.node, addr: node.addr }, request);
+                let answer = dfs.admin().manage(ReplicaAt { node: node.node, addr: node.addr }, request);
                 match tokio::time::timeout(VERIFIED_DEADLINE, answer).await {
                     Ok(Ok(ManageReply::Replicas(replicas))) => {
                         let sealed = replicas.iter().filter(|replica| replica.state == ReplicaState::Sealed);

@@ -1,7 +1,6 @@
 //! Refuses a snapshot or a backup that may lack changes which a mount has acknowledged.
 
 use dfs_client::Dfs;
-use dfs_client::api::activity::unsettled_mounts;
 
 use crate::context::Context;
 use crate::error::{Failure, Result};
@@ -17,7 +16,7 @@ pub struct Late {
 /// Warns of mounts whose sessions have ended with pending changes. They may never return, so they must not stop every
 /// later copy. `copy` is "snapshot" or "backup".
 pub async fn warn_of_unsettled(context: &Context, dfs: &Dfs, copy: &str) -> Result {
-    let count = unsettled_mounts(dfs).await?;
+    let count = dfs.admin().unsettled_mounts().await?;
     if count > 0 {
         let mounts = plural(count, "killed or disconnected mount");
         context.out.warning(format!("the {copy} may lack the last changes of {mounts}; see `dfs status`"));

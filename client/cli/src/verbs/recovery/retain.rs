@@ -1,6 +1,6 @@
 use std::collections::BTreeMap;
 
-use dfs_client::api::history::protection::{self, FileChange, FileProtection, Protection, ProtectionChange};
+use dfs_client::api::history::protection::{FileChange, FileProtection, Protection, ProtectionChange};
 use dfs_client::files::reserved::{Purpose, Reserved, S3_HISTORY};
 use dfs_proto::{ErrorKind, FileKind, InodeId};
 use futures::future::join_all;
@@ -268,12 +268,12 @@ impl Run<'_> {
             *mode = terms.mode.confirmed(present.and_then(|state| state.lock).map(|(mode, _)| mode))?;
         }
         let change = ProtectionChange::File { file: file.attr.inode, change };
-        Ok(protection::change(&self.remote.dfs, &self.remote.caller, change).await?)
+        Ok(self.remote.dfs.change_protection(&self.remote.caller, change).await?)
     }
 
     async fn states(&self, visits: &[Visit]) -> Result<BTreeMap<InodeId, FileProtection>> {
         let inodes: Vec<_> = visits.iter().map(|visit| visit.attr.inode).collect();
-        Ok(protection::of_files(&self.remote.dfs, &self.remote.caller, &inodes).await?)
+        Ok(self.remote.dfs.file_protections(&self.remote.caller, &inodes).await?)
     }
 
     fn print(&self, path: &DfsPath, state: Option<&Protection>) -> Result {

@@ -5,9 +5,6 @@ pub mod protect;
 pub mod restore;
 mod schedule;
 
-use dfs_client::api::groups::handle_at;
-use dfs_client::api::history::protection;
-use dfs_client::api::moved::find_copies;
 use dfs_client::history::Snapshot;
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::keys::Scope;
@@ -153,7 +150,7 @@ async fn list(context: &Context, remote: &Remote, path: Option<DfsPath>) -> Resu
     let mut removed: Vec<_> = snapshots.iter().filter(|it| it.directory_removed).map(|it| it.directory).collect();
     removed.retain(|directory| GroupId::of_inode(*directory).is_first());
     // A move removes the original too. The list is useful even if the leader cannot tell these cases apart.
-    let moved = find_copies(dfs, &removed).await.unwrap_or_default();
+    let moved = dfs.find_moved_copies(&removed).await.unwrap_or_default();
     for Snapshot { id, directory, name, taken, path, scheduled, late, directory_removed } in &snapshots {
         let protection = protections.get(&(*directory, *id));
         if context.out.json {
@@ -202,9 +199,9 @@ async fn list(context: &Context, remote: &Remote, path: Option<DfsPath>) -> Resu
 
 /// `None` if a group is silent, which must not fail the list of a path in another group.
 async fn kept_bytes(remote: &Remote) -> Result<Option<u64>> {
-    let mut bytes = remote.dfs.snapshots().await?.kept_bytes;
+    let mut bytes = remote.dfs.admin().snapshots().await?.kept_bytes;
     for (group, dfs) in crate::groups::further(&remote.dfs).await? {
-        let Ok(own) = crate::groups::promptly(group, dfs.snapshots()).await else { return Ok(None) };
+        let Ok(own) = crate::groups::promptly(group, dfs.admin().snapshots()).await else { return Ok(None) };
         bytes += own.kept_bytes;
     }
     Ok(Some(bytes))
@@ -215,7 +212,7 @@ async fn remove(context: &Context, remote: &Remote, dir: &DfsPath, names: &[Name
     for name in names {
         match own.iter().rposition(|snapshot| snapshot.name == *name) {
             _ if directory == Some(InodeId::ROOT) => {
-                dfs.remove_snapshot(name).await.map_err(|error| match error.kind {
+                dfs.admin().remove_snapshot(name).await.map_err(|error| match error.kind {
                     ErrorKind::NotFound => {
                         error.with_hint("the snapshot of a directory needs --dir; see `dfs snapshot list`")
                     }
@@ -247,9 +244,9 @@ async fn create(
             stamped(prefix.as_ref(), Timestamp { secs: now, nanos: 0 })?
         }
     };
-    warn_of_unsettled(context, &handle_at(dfs, directory).await?, "snapshot").await?;
+    warn_of_unsettled(context, &dfs.group_handle_at(directory).await?, "snapshot").await?;
     let taken = match directory {
-        InodeId::ROOT => dfs.take_snapshot(&name).await.map(|late| (late, None)).map_err(Failure::from),
+        InodeId::ROOT => dfs.admin().take_snapshot(&name).await.map(|late| (late, None)).map_err(Failure::from),
         _ => {
             let taken = dfs.snapshot_directory(caller, directory, &name).await;
             taken.map(|taken| (taken.late, Some(taken))).map_err(|error| Failure::from(error).at(dir))
@@ -263,7 +260,7 @@ async fn create(
     if let Err(refusal) = policy.require_flushed(context, late, "snapshot") {
         let removed = match of_directory {
             Some(snapshot) => dfs.delete_snapshot(caller, &snapshot).await,
-            None => dfs.remove_snapshot(&name).await,
+            None => dfs.admin().remove_snapshot(&name).await,
         };
         removed.map_err(|error| error.context(format!("cannot remove the incomplete snapshot {name}")))?;
         return Err(refusal);
@@ -279,8 +276,7 @@ async fn create(
     let Some(keep) = keep else { return Ok(()) };
     let mut alike = dfs.list_snapshots(caller, Some(directory)).await?;
     alike.retain(|other| !other.scheduled && is_alike(&other.name, &name));
-    let protections =
-        protection::of_listed(dfs, caller, alike.iter().map(|it| (it.directory, it.id)).collect()).await?;
+    let protections = dfs.snapshot_protections(caller, alike.iter().map(|it| (it.directory, it.id)).collect()).await?;
     for old in &alike[..alike.len().saturating_sub(keep as usize)] {
         if let Some(protection) = protections.get(&(old.directory, old.id)) {
             context.out.note(format!("snapshot {} stays: {}", old.name, protect::describe(protection)));

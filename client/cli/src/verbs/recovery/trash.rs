@@ -80,7 +80,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         Some(Task::Keep { time, min_age }) => {
             let (time, min_age) = (context.out.checked(&time), context.out.checked(&min_age));
             let wanted = Trash { keep_s: time.as_secs(), min_age_s: min_age.as_secs() };
-            Dfs::connect(&context.config()?, Options::default()).await?.set_trash(wanted).await?;
+            Dfs::connect(&context.config()?, Options::default()).await?.admin().set_trash(wanted).await?;
             match context.out.json {
                 true => context.out.object(setting(Some(wanted))),
                 false => context.out.say(sentence(Some(wanted))),
@@ -291,7 +291,7 @@ async fn empty(context: &Context, remote: &Remote) -> Result {
     empty_group(context, remote, &trash, contents::restricted_entries(remote).await?, &mut tally).await?;
     for (group, own) in groups::concerned(remote, &[DfsPath::root()]).await? {
         let emptied = async {
-            crate::groups::promptly(group, own.dfs.leader()).await?;
+            crate::groups::promptly(group, own.dfs.admin().leader()).await?;
             let trash = trash.join(&contents::name(&format!("@{group}"))?);
             empty_group(context, &own, &trash, groups::reachable_entries(remote, &own).await?, &mut tally).await
         };

@@ -1,6 +1,5 @@
 //! Volumes whose outer directory is a junction to another metadata group.
 
-use dfs_client::api::{groups, junctions};
 use dfs_client::proto::limits::READDIR_PAGE_MAX;
 use dfs_client::proto::msg::groups::GroupId;
 use dfs_client::{Caller, ErrorKind, InodeId, RemoveOptions};
@@ -14,18 +13,18 @@ use crate::volume::{HOME, directory};
 impl Controller {
     /// The value of the parameter `metadataGroup` that creates this outer directory.
     pub(super) fn group_parameter(&self, outer: InodeId) -> GroupId {
-        if junctions::is_junction(&self.dfs, outer) { GroupId::of_inode(outer) } else { GroupId::FIRST }
+        if self.dfs.is_junction(outer) { GroupId::of_inode(outer) } else { GroupId::FIRST }
     }
 
     pub(super) async fn make_outer(&self, path: &str, group: GroupId) -> Result<InodeId> {
         let (dfs, root) = (&self.dfs, &Caller::ROOT);
         if !group.is_first() && unless_missing(directory(dfs, path).await)?.is_none() {
-            if unless_missing(groups::handle(dfs, group).await.map_err(of_cluster))?.is_none() {
+            if unless_missing(dfs.group_handle(group).await.map_err(of_cluster))?.is_none() {
                 return Err(Status::invalid_argument(format!("the cluster has no metadata group {group}")));
             }
             dfs.mkdir_all(root, HOME, 0o700).await.map_err(of_cluster)?;
             let (home, name) = dfs.parent_and_name(root, path).await.map_err(of_cluster)?;
-            junctions::add(dfs, root, home, &name, group, 0o700, 0).await.map_err(of_cluster)?;
+            dfs.admin().add_junction(root, home, &name, group, 0o700, 0).await.map_err(of_cluster)?;
         }
         let outer = dfs.mkdir_all(root, path, 0o700).await.map_err(of_cluster)?.inode;
         if !group.is_first() && notes::read(dfs, outer, notes::DELETED).await?.is_some()
@@ -50,14 +49,14 @@ impl Controller {
     /// Removes the junction of a deleted volume that has no snapshot left.
     pub(super) async fn release_junction(&self, path: &[u8], outer: InodeId) -> Result {
         let (dfs, root) = (&self.dfs, &Caller::ROOT);
-        if !junctions::is_junction(dfs, outer)
+        if !dfs.is_junction(outer)
             || notes::read(dfs, outer, notes::DELETED).await?.is_none()
             || !dfs.list_snapshots(root, Some(outer)).await.map_err(of_cluster)?.is_empty()
         {
             return Ok(());
         }
         let (home, name) = dfs.parent_and_name(root, path).await.map_err(of_cluster)?;
-        match junctions::remove(dfs, root, home, &name).await {
+        match dfs.admin().remove_junction(root, home, &name).await {
             Err(error) if error.kind != ErrorKind::NotFound => Err(of_cluster(error)),
             _ => Ok(()),
         }

@@ -3,8 +3,6 @@
 use std::sync::Arc;
 
 use dfs_client::Caller;
-use dfs_client::api::activity::unsettled_mounts;
-use dfs_client::api::history::{available_snapshots, rename_snapshot};
 use dfs_client::history::Snapshot;
 use tonic::Status;
 
@@ -92,8 +90,8 @@ impl Controller {
             let taken =
                 self.dfs.snapshot_directory(&Caller::ROOT, outer, &name(&unchecked)?).await.map_err(of_cluster)?;
             if taken.late == 0 {
-                rename_snapshot(&self.dfs, &Caller::ROOT, &taken, &name(label)?).await.map_err(of_cluster)?;
-                let unsettled_mounts = unsettled_mounts(&self.dfs).await.ok();
+                self.dfs.rename_snapshot(&Caller::ROOT, &taken, &name(label)?).await.map_err(of_cluster)?;
+                let unsettled_mounts = self.dfs.admin().unsettled_mounts().await.ok();
                 tracing::info!(volume = volume.as_str(), snapshot = label, unsettled_mounts, "took a snapshot");
                 return self.find_snapshot(label).await?.ok_or_else(|| Status::aborted("the snapshot was removed"));
             }
@@ -116,7 +114,7 @@ impl Controller {
     /// Returns the checked and unchecked snapshots with this label, and the error of any unresponsive group that may
     /// have one.
     async fn labelled(&self, label: &str) -> Result<(Vec<Snapshot>, Result)> {
-        let (mut all, silence) = Box::pin(available_snapshots(&self.dfs)).await.map_err(of_cluster)?;
+        let (mut all, silence) = Box::pin(self.dfs.available_snapshots()).await.map_err(of_cluster)?;
         all.retain(|snapshot| {
             let name = snapshot.name.as_bytes();
             volume_id(snapshot).is_some() && name.strip_prefix(UNCHECKED.as_bytes()).unwrap_or(name) == label.as_bytes()

@@ -17,7 +17,7 @@ use crate::volume::name;
 const KNOWN_MAX: usize = 1 << 16;
 
 pub async fn purge(dfs: &Dfs, outer: InodeId) -> Result {
-    let dfs = &dfs_client::api::groups::handle_at(dfs, outer).await.map_err(of_cluster)?;
+    let dfs = &dfs.group_handle_at(outer).await.map_err(of_cluster)?;
     let trash = dfs.lookup(&Caller::ROOT, InodeId::ROOT, &name(DIRECTORY)?).await.map_err(of_cluster);
     let Some(trash) = unless_missing(trash)?.filter(|trash| trash.kind == FileKind::Directory) else { return Ok(()) };
     let (mut pages, mut known, mut directories) = (Pages::of(trash.inode), HashMap::new(), Vec::new());

@@ -1,7 +1,6 @@
 //! Sending a range of a block, or its checksum.
 
 use bytes::{Buf, Bytes};
-use dfs_client::api::rates;
 use dfs_client::{Caller, File, InodeId, OpenMode};
 
 use super::{Connection, Failure, admit, packet, read_delimited};
@@ -90,7 +89,7 @@ impl Connection {
             let message = format!("the range ends at byte {end}, but the file has only {size}");
             return Err(Class::IllegalArgument.with(message).into());
         }
-        rates::charge_to(&file, claims.uid);
+        file.charge_to(claims.uid);
         self.open = Some(file.clone());
         Ok(file)
     }

@@ -7,8 +7,6 @@ use std::io;
 use std::pin::pin;
 use std::time::Duration;
 
-use dfs_client::api::hadoop::advance_lease;
-use dfs_client::api::leases::sync_leased;
 use dfs_client::{Caller, InodeId, LeasedFile, for_author};
 use prost::Message;
 use tokio::io::AsyncReadExt;
@@ -148,7 +146,7 @@ async fn open(fs: &Fs, request: &WriteBlock, claims: &Claims, scheme: Scheme) ->
     let (inode, mut epoch, mut acknowledged) = (InodeId(claims.inode), claims.epoch.unwrap_or_default(), 0);
     if request.stage == STAGE_STREAMING_RECOVERY {
         // The previous gateway may still hold packets, and could commit them after the file has been closed.
-        epoch = advance_lease(&fs.dfs, &caller, inode, epoch).await.map_err(lease_error)?.epoch;
+        epoch = fs.dfs.advance_lease(&caller, inode, epoch).await.map_err(lease_error)?.epoch;
         acknowledged = request.acknowledged;
     }
     let file = fs.open_leased(&caller, inode, epoch).await?;
@@ -233,7 +231,7 @@ async fn acknowledge(
     while packets.recv_many(&mut group, UNACKNOWLEDGED_MAX).await > 0 {
         let mut failure = None;
         if group.iter().any(|packet| packet.outcome == Ok(true)) {
-            failure = store(shared, pin!(sync_leased(file))).await.err();
+            failure = store(shared, pin!(file.sync())).await.err();
         }
         let mut bytes = Vec::new();
         for Received { sequence, outcome } in group.drain(..) {

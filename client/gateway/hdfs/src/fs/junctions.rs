@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use dfs_client::api::hadoop::resume_call;
-use dfs_client::api::{groups, junctions};
 use dfs_client::files::entries::keep_in_trash;
 use dfs_client::proto::msg::groups::GroupId;
 use dfs_client::proto::msg::hadoop::CallAttempt;
@@ -24,20 +22,20 @@ impl Fs {
             Found::Exists { attr, .. } | Found::Missing { dir: attr, .. } => attr.inode,
             Found::Blocked { .. } => InodeId::ROOT,
         };
-        Ok(groups::of_inode(&self.dfs, inode).await?)
+        Ok(self.dfs.group_of_inode(inode).await?)
     }
 
     /// The group that executed an earlier attempt has its reply. That is group 0 or the group of the call's first path,
     /// unless a junction has been renamed since.
     pub async fn resume(&self, attempt: CallAttempt, path: &str) -> Result<Option<OpReply>> {
-        if let Some(reply) = resume_call(&self.dfs, attempt).await? {
+        if let Some(reply) = self.dfs.resume_hadoop_call(attempt).await? {
             return Ok(Some(reply));
         }
-        for (group, dfs) in groups::handles(&self.dfs).await?.into_iter().skip(1) {
-            let resumed = match tokio::time::timeout(OTHER_GROUP_DEADLINE, resume_call(&dfs, attempt)).await {
+        for (group, dfs) in self.dfs.group_handles().await?.into_iter().skip(1) {
+            let resumed = match tokio::time::timeout(OTHER_GROUP_DEADLINE, dfs.resume_hadoop_call(attempt)).await {
                 Ok(Ok(reply)) => reply,
                 _ if self.group_at(&Caller::ROOT, &Path::parse(path)?).await? != group => None,
-                _ => resume_call(&dfs, attempt).await?,
+                _ => dfs.resume_hadoop_call(attempt).await?,
             };
             if resumed.is_some() {
                 return Ok(resumed);
@@ -49,9 +47,9 @@ impl Fs {
     /// Refuses a tree with a junction. Hadoop's deletion is atomic, and a deletion across metadata groups cannot be.
     pub(super) async fn require_no_junction(&self, attr: &Attr, path: &Path) -> Result<()> {
         let has_subdirectories = attr.kind == FileKind::Directory && attr.nlink != 2;
-        if junctions::is_junction(&self.dfs, attr.inode)
+        if self.dfs.is_junction(attr.inode)
             || (has_subdirectories
-                && !Box::pin(junctions::below(&self.dfs, &Caller::ROOT, attr.inode)).await.at(path)?.is_empty())
+                && !Box::pin(self.dfs.list_junctions_below(&Caller::ROOT, attr.inode)).await.at(path)?.is_empty())
         {
             return Err(Class::Io.with(format!(
                 "{path} is or contains a junction to another metadata group; remove it with `dfs rm -r`"
@@ -71,11 +69,11 @@ impl Fs {
         // Hadoop's clients append the source's path to `.Trash/Current`.
         let is_current = |pair: &[Name]| pair[0].as_bytes() == b".Trash" && pair[1].as_bytes() == b"Current";
         if !to.names().windows(2).any(is_current)
-            || groups::of_inode(&self.dfs, parent).await? == self.group_at(caller, to).await?
+            || self.dfs.group_of_inode(parent).await? == self.group_at(caller, to).await?
         {
             return Ok(false);
         }
-        if self.dfs.status_any().await?.trash.is_none_or(|trash| trash.keep_s == 0) {
+        if self.dfs.admin().status_any().await?.trash.is_none_or(|trash| trash.keep_s == 0) {
             return Err(Class::Io.with(format!(
                 "{to} is in another metadata group than {from}, and the cluster's own trash is off; use -skipTrash"
             )));

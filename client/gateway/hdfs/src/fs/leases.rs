@@ -1,6 +1,5 @@
 //! Creating, appending to and truncating files, each under the lease of a single writer.
 
-use dfs_client::api::hadoop::advance_lease;
 use dfs_client::proto::attr::mode_bits::SET_ID_BITS;
 use dfs_client::proto::limits::REPLICATION_MAX;
 use dfs_client::{
@@ -115,9 +114,7 @@ impl Fs {
     /// Fences the other gateways, if the writer still holds the file's lease.
     async fn resume_lease(&self, writer: Writer<'_>, inode: InodeId) -> Result<Option<Leased>> {
         match self.held(writer, inode).await {
-            Ok((_, epoch)) => {
-                advance_lease(&self.dfs, writer.caller, inode, epoch).await.map(Some).map_err(lease_error)
-            }
+            Ok((_, epoch)) => self.dfs.advance_lease(writer.caller, inode, epoch).await.map(Some).map_err(lease_error),
             Err(exception) if exception.class == Class::LeaseExpired => Ok(None),
             Err(exception) => Err(exception),
         }

@@ -87,7 +87,7 @@ impl Fs {
             return Err(Class::FileNotFound.with(format!("Path is not a directory: {path}")));
         }
         let quota = wanted.applied_to(self.own_quota(dir.inode).await?, self.config.replication.max(1).into())?;
-        match self.dfs.set_quota(dir.inode, quota).await {
+        match self.dfs.admin().set_quota(dir.inode, quota).await {
             Err(error) if error.kind == ErrorKind::Forbidden => {
                 Err(Class::AccessControl.with("the gateway's key is not an administrator's; use `dfs quota set`"))
             }
@@ -97,7 +97,7 @@ impl Fs {
 
     /// How much the file may grow, up to one allowance, if a quota limits that.
     pub async fn quota_left_bytes(&self, file: InodeId) -> Result<Option<u64>> {
-        Ok(dfs_client::api::owners::allowed_bytes(&self.dfs, file).await?)
+        Ok(self.dfs.allowed_bytes(file).await?)
     }
 }
 

@@ -6,7 +6,6 @@ pub mod report;
 
 use std::collections::BTreeSet;
 
-use dfs_client::api::history::rename_snapshot;
 use dfs_client::history::Snapshot;
 use dfs_client::proto::msg::history::{listing_of, present};
 use dfs_client::{Attr, Caller, Error, ErrorKind, FileKind, HadoopCall, InodeId, Name};
@@ -68,7 +67,7 @@ impl Fs {
         let mut changed = Ok(());
         for actor in [caller, &Caller::ROOT] {
             changed = match &new {
-                Some(new) => rename_snapshot(&self.dfs, actor, &snapshot, new).await,
+                Some(new) => self.dfs.rename_snapshot(actor, &snapshot, new).await,
                 None => self.dfs.delete_snapshot(actor, &snapshot).await,
             };
             if !changed.as_ref().is_err_and(|error| error.kind == ErrorKind::NotPermitted) {

@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use dfs_client::api::hadoop::check_tree_removal;
 use dfs_client::{Attr, Caller, FileKind, InodeId, Name, NamedEntry, RenameMode, Result};
 use jiff::Timestamp;
 use jiff::civil::DateTime;
@@ -68,7 +67,7 @@ impl Fs {
         }
         self.require_no_junction(moved, from).await?;
         if caller.uid != 0 {
-            unless_raced(Box::pin(check_tree_removal(&self.dfs, caller, moved.inode)).await).at(from)?;
+            unless_raced(Box::pin(self.dfs.check_tree_removal(caller, moved.inode)).await).at(from)?;
         }
         Ok(())
     }

@@ -299,7 +299,7 @@ impl Call<'_> {
         if self.argument::<Number>()?.value != SAFE_MODE_GET {
             return Err(Exception::unsupported("entering or leaving safe mode with this call; see `dfs safe-mode`"));
         }
-        reply(Flag { value: self.fs.dfs.safe_mode().await?.is_some() })
+        reply(Flag { value: self.fs.dfs.admin().safe_mode().await?.is_some() })
     }
 
     async fn check_access(&self) -> Reply {

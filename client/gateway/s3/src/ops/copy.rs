@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use dfs_client::api::rates;
 use dfs_client::{Attr, Caller, File};
 use http::HeaderMap;
 use s3s::S3Response;
@@ -58,7 +57,7 @@ pub async fn copy_object(call: &Call, input: CopyObjectInput) -> Reply<CopyObjec
         source.copy_to(store, caller, &draft.file, 0..source.object.size()).await?;
         let mut record = source.object.record;
         if algorithm.is_some() && algorithm != record.checksum.as_ref().map(|checksum| checksum.algorithm) {
-            rates::charge_to(&draft.file, caller.uid);
+            draft.file.charge_to(caller.uid);
             record.checksum = transfer::digest(&draft.file, algorithm).await?.checksum;
         }
         let mut object = store.publish(draft, record).await?;
@@ -95,7 +94,7 @@ pub async fn upload_part_copy(call: &Call, input: UploadPartCopyInput) -> Reply<
     let file = store.draft_part(&upload, range.end - range.start).await?;
     source.copy_to(store, caller, &file, range).await?;
     // The ETag of a part is its MD5, so the gateway reads the bytes although it does not write them.
-    rates::charge_to(&file, caller.uid);
+    file.charge_to(caller.uid);
     let digests = transfer::digest(&file, upload.description.algorithm).await?;
     let key = ObjectKey::parse(&input.key)?;
     let withheld = source.withheld(store, caller, (&input.bucket, &key)).await?;

@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use dfs_client::api::rates;
 use http::{HeaderMap, StatusCode};
 use s3s::S3Response;
 use s3s::dto::{self, GetObjectInput, GetObjectOutput, HeadObjectInput, HeadObjectOutput, TimestampFormat};
@@ -23,7 +22,7 @@ pub async fn get_object(call: &Call, input: GetObjectInput) -> Reply<GetObjectOu
     let (range, headers) = describe(call, &found, input.range, input.part_number).await?;
     let body = match found.file {
         Some(file) if !range.is_empty() => {
-            rates::charge_to(&file, call.caller.uid);
+            file.charge_to(call.caller.uid);
             Some(transfer::send(file, found.object.attr.version, range).await?)
         }
         _ => None,

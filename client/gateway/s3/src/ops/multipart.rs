@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use dfs_client::api::rates;
 use s3s::S3Response;
 use s3s::dto::{
     AbortMultipartUploadInput, CreateMultipartUploadInput, CreateMultipartUploadOutput, Initiator,
@@ -96,7 +95,7 @@ pub async fn upload_part(call: &Call, input: UploadPartInput) -> Reply<UploadPar
     let upload = store.find_own_upload(caller, &input.bucket, &input.key, &input.upload_id).await?;
     let body = Incoming::new(call, input.body, upload.description.algorithm)?;
     let file = store.draft_part(&upload, *body.sizes.end()).await?;
-    rates::charge_to(&file, caller.uid);
+    file.charge_to(caller.uid);
     let digests = body.receive(Some(&file)).await?;
     let part = store.publish_part(&upload, input.part_number, &file, digests, None).await?;
     let output = UploadPartOutput { e_tag: Some(part.etag()), ..UploadPartOutput::default() };

@@ -1,7 +1,6 @@
 //! PutObject.
 
 use dfs_client::Caller;
-use dfs_client::api::rates;
 use http::HeaderMap;
 use s3s::S3Response;
 use s3s::dto::{PutObjectInput, PutObjectOutput};
@@ -43,7 +42,7 @@ pub async fn upload(
         return Ok((store.put_directory(caller, bucket, &key, headers, metadata).await?, digests.checksum));
     }
     let draft = store.draft(caller, bucket, key, headers, metadata, 0).await?;
-    rates::charge_to(&draft.file, caller.uid);
+    draft.file.charge_to(caller.uid);
     let digests = body.receive(Some(&draft.file)).await?;
     let record = Record { etag: digests.etag(), checksum: digests.checksum.clone(), ..Record::default() };
     Ok((store.publish(draft, record).await?, digests.checksum))

@@ -3,7 +3,6 @@
 //! An empty directory without a mark is an object. So a directory has its mark from its creation, or gets it before the
 //! gateway removes an entry, and a gateway can stop after any step without leaving a key.
 
-use dfs_client::api::marked;
 use dfs_client::{Attr, Caller, ErrorKind, FileKind, InodeId, Name, Result, XattrMode, XattrValue};
 
 use super::permissions::Difference;
@@ -70,7 +69,7 @@ impl Store {
         while directories.len() <= names.len() {
             let (parent, path) = (directories[directories.len() - 1], &names[directories.len() - 1..]);
             let mark = (&*XATTR, XattrValue::new(IMPLICIT)?);
-            match Box::pin(marked::make_path(&self.dfs, caller, (parent, path), (0o777, UMASK), mark)).await {
+            match Box::pin(self.dfs.make_marked_path(caller, (parent, path), (0o777, UMASK), mark)).await {
                 Ok(directory) if path.len() == 1 => directories.push(directory),
                 Err(error) if error.kind != ErrorKind::Exists => return Err(error),
                 _ => directories.extend(self.directories_on(caller, parent, path).await?),
@@ -94,7 +93,7 @@ impl Store {
     /// Also fails with `NotEmpty` if a client has meanwhile uploaded the directory as an object.
     async fn remove_unless_object(&self, caller: &Caller, parent: InodeId, name: &Name) -> Result<()> {
         let record = (&*XATTR, XattrValue::new(RECORD_START)?);
-        Box::pin(marked::remove_unless(&self.dfs, caller, (parent, name), record)).await
+        Box::pin(self.dfs.rmdir_unless_marked(caller, (parent, name), record)).await
     }
 
     async fn mark(&self, caller: &Caller, directory: InodeId, mark: &[u8], mode: XattrMode) -> Result<Attr> {

@@ -3,7 +3,6 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use dfs_client::api::junctions::is_junction;
 use dfs_client::{Attr, Caller, InodeId};
 use parking_lot::Mutex;
 
@@ -23,7 +22,7 @@ pub struct Listed(Mutex<HashMap<(u32, InodeId), bool>>);
 impl Store {
     /// An object must be in the metadata group of its bucket's versions, locks and uploads.
     pub(super) fn require_one_group(&self, below_bucket: &[Attr]) -> Result {
-        if below_bucket.iter().any(|attr| is_junction(&self.dfs, attr.inode)) {
+        if below_bucket.iter().any(|attr| self.dfs.is_junction(attr.inode)) {
             return Err(refuse!(
                 InvalidRequest,
                 "The key lies in a junction. A bucket can be a junction, but cannot contain one."
@@ -34,7 +33,7 @@ impl Store {
 
     /// Like `may_use`, but returns the user's last result while the bucket's metadata group does not respond.
     pub async fn is_listed_for(&self, caller: &Caller, bucket: &str, listed: &Attr) -> Result<bool> {
-        if !is_junction(&self.dfs, listed.inode) {
+        if !self.dfs.is_junction(listed.inode) {
             return self.may_use(caller, bucket, listed).await;
         }
         let (key, mut attr) = ((caller.uid, listed.inode), listed.clone());

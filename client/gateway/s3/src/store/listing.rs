@@ -1,6 +1,5 @@
 //! Lists the entries of a directory, and the keys of a bucket.
 
-use dfs_client::api::listing::list_keys;
 use dfs_client::proto::msg::listing::{KeyListing, KeyRange};
 use dfs_client::{Caller, Dfs, FileKind, InodeId, NamedEntry};
 
@@ -129,7 +128,7 @@ impl Store {
                 // This stands for all other marks.
                 unlisted_mark: Vec::new(),
             };
-            let part = match list_keys(&self.dfs, caller, &start, &listing).await {
+            let part = match self.dfs.list_object_keys(caller, &start, &listing).await {
                 Err(error) if is_gone(&error) => break,
                 part => part?,
             };

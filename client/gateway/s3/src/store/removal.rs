@@ -1,6 +1,5 @@
 //! Removes objects and buckets.
 
-use dfs_client::api::publish::unlink_unversioned;
 use dfs_client::{Caller, Condition, ErrorKind, FileKind, InodeId};
 
 use super::directories::LEFTOVER_DIRECTORIES_MAX;
@@ -63,7 +62,7 @@ impl Store {
             } else {
                 let unchanged = Condition::Is { inode: object.attr.inode, version: object.attr.version };
                 let condition = if check.is_some() { unchanged } else { Condition::Any };
-                unlink_unversioned(&self.dfs, caller, place.bucket(), (parent.inode, key.name()), condition).await
+                self.dfs.unlink_unversioned(caller, place.bucket(), (parent.inode, key.name()), condition).await
             };
             match removed {
                 // Versioning has been enabled on the bucket meanwhile, or the object's directory is gone.

@@ -87,7 +87,7 @@ impl Store {
 
     /// The directory in which the leader counts an inode for its owners.
     async fn counting_directory(&self, inode: InodeId) -> dfs_client::Result<Option<InodeId>> {
-        match owners::limits_of(&self.dfs, &ROOT, inode).await {
+        match self.dfs.owner_limits(&ROOT, inode).await {
             Err(error) if is_gone(&error) => Ok(None),
             report => Ok(report?.map(|report| report.directory)),
         }
@@ -188,7 +188,7 @@ impl Store {
     pub async fn check_uploader(&self, place: &Place, key: &ObjectKey, uid: u32, growth: Growth) -> Result {
         let user = Caller { uid, ..Caller::ROOT };
         for directory in place.directories().into_iter().rev() {
-            let report = match owners::limits_of(&self.dfs, &user, directory).await {
+            let report = match self.dfs.owner_limits(&user, directory).await {
                 Err(error) if is_gone(&error) => continue,
                 report => report?,
             };

@@ -1,6 +1,5 @@
 //! The steps that add a version to a key. Each leaves a valid history, so a gateway can stop after any of them.
 
-use dfs_client::api::publish::publish_qualified;
 use dfs_client::proto::msg::gateway::FilePermissions;
 use dfs_client::proto::msg::meta::Op;
 use dfs_client::proto::xattr::ACCESS_ACL;
@@ -186,7 +185,7 @@ impl<'a> Change<'a> {
         self.keep_current().await?;
         let (place, condition) = ((parent, name), (actual, expected));
         let published = match self.terms.is_empty() {
-            true => publish_qualified(&self.store.dfs, caller, file, place, condition, xattrs, None).await,
+            true => self.store.dfs.publish_qualified(caller, file, place, condition, xattrs, None).await,
             false => Box::pin(self.publish_locked(caller, (file, record), place, condition, xattrs)).await,
         };
         let attr = self.undo_if_refused(published).await?;

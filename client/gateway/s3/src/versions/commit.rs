@@ -1,6 +1,5 @@
 //! The commit of a deletion. A lockable version loses its protection in the same command, so a refusal weakens nothing.
 
-use dfs_client::api::publish::publish_qualified;
 use dfs_client::proto::msg::meta::Op;
 use dfs_client::proto::msg::qualifier::Qualifier;
 use dfs_client::{Caller, Condition, File, InodeId, Name, Result};
@@ -21,7 +20,7 @@ impl Change<'_> {
             (self.store, self.current.as_ref().map_or(Condition::Absent, |it| unchanged(&it.attr)));
         let qualifier = self.take_deletion();
         let published =
-            Box::pin(publish_qualified(&store.dfs, &ROOT, file, place, (condition, None), Vec::new(), qualifier)).await;
+            Box::pin(store.dfs.publish_qualified(&ROOT, file, place, (condition, None), Vec::new(), qualifier)).await;
         self.lock.observe(published).map(drop)
     }
 

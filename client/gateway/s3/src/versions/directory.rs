@@ -1,7 +1,7 @@
 //! The versions of a key that ends in a slash. A directory can be neither cloned nor locked, so all these versions are empty
 //! files in the history. The newest is current while the key's directory is an object.
 
-use dfs_client::api::history::protection::{self, FileChange, LEGAL_HOLD, ProtectionChange};
+use dfs_client::api::history::protection::{FileChange, LEGAL_HOLD, ProtectionChange};
 use dfs_client::{Attr, Caller, ErrorKind, FileKind, InodeId, Result, SetTime};
 use futures::future::try_join_all;
 
@@ -135,7 +135,9 @@ impl Change<'_> {
             let lock = terms.lock.map(|(mode, end)| FileChange::Lock(mode, end));
             let hold = terms.has_legal_hold.then(|| FileChange::Hold(LEGAL_HOLD.into()));
             for change in lock.into_iter().chain(hold) {
-                protection::change(&self.store.dfs, &ROOT, ProtectionChange::File { file: new.attr.inode, change })
+                self.store
+                    .dfs
+                    .change_protection(&ROOT, ProtectionChange::File { file: new.attr.inode, change })
                     .await?;
             }
             Result::Ok(new.object_for(&ROOT))

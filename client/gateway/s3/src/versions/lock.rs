@@ -3,7 +3,6 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use dfs_client::api::fencing::qualified_in_session;
 use dfs_client::proto::msg::meta::Op;
 use dfs_client::proto::msg::qualifier::Qualifier;
 use dfs_client::{
@@ -65,7 +64,7 @@ impl<'a> KeyLock<'a> {
         op: Op,
         qualifier: Option<&Qualifier>,
     ) -> dfs_client::Result<()> {
-        let result = qualified_in_session(&self.store.dfs, self.session, caller, op, qualifier).await;
+        let result = self.store.dfs.mutate_in_session(self.session, caller, op, qualifier).await;
         self.observe(result)
     }
 

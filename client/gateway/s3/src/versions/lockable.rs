@@ -2,8 +2,6 @@
 //! current, that file is a *copy* of the key's file, so the version survives whatever other protocols do to the key.
 
 use dfs_client::api::history::protection::LockedCopy;
-use dfs_client::api::publish::publish_locked;
-use dfs_client::api::raw::fill as share_content;
 use dfs_client::proto::msg::gateway::FilePermissions;
 use dfs_client::proto::msg::meta::Op;
 use dfs_client::proto::xattr::ACCESS_ACL;
@@ -52,7 +50,7 @@ impl Change<'_> {
         let (directory, name) = self.stage(&copy, &entry.into_lockable()?, SetTime::At(attr.mtime), &mut own).await?;
         let (Terms { lock, has_legal_hold }, agreed) = (self.terms, Timestamp::default());
         let locked = LockedCopy { file: copy.inode(), directory, name, xattrs: own, lock, has_legal_hold, agreed };
-        publish_locked(&store.dfs, caller, [file, &copy], place, condition, xattrs, locked).await
+        store.dfs.publish_locked(caller, [file, &copy], place, condition, xattrs, locked).await
     }
 
     /// Gives a version its lockable file, which it lacks so far.
@@ -99,7 +97,7 @@ impl Change<'_> {
         let store = self.store;
         // Even a small file shares its data, so that a deletion works in a full cluster.
         let file = self.new_file(Some(old.attr.replication)).await?;
-        share_content(&store.dfs, &ROOT, &file, &old.attr).await?;
+        store.dfs.share_content(&ROOT, &file, &old.attr).await?;
         let now = store.dfs.getattr(&ROOT, old.attr.inode).await?;
         let permissions = self.copy_access(&now, file.inode()).await?;
         let set = SetAttr { mtime: Some(SetTime::At(now.mtime)), ..SetAttr::default() };

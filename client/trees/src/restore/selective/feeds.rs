@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use dfs_client::api::history::blame::{AuthoredChange, Blame, Meaning, Selector};
-use dfs_client::api::history::flush_group;
 use dfs_client::api::time::ClusterTime;
 use dfs_client::files::reserved::MOVE_IN_PROGRESS;
 use dfs_client::{Dfs, Error, Result};
@@ -64,7 +63,7 @@ pub(crate) async fn read(
         let id = group.group_id();
         if all.len() > 1 && !now.contains(&id) {
             // A mount may still have the removal of a source in its queue.
-            Box::pin(flush_group(group, &Caller::ROOT)).await?;
+            Box::pin(group.flush_mounts(&Caller::ROOT)).await?;
         }
         if !exact.contains(&id) {
             is_complete &= reader.read_by_time(group, skew_ms).await?;

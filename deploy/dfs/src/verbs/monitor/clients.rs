@@ -46,7 +46,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
     if args.clear_losses {
         return clear_losses(context, &dfs).await;
     }
-    let (clients, addresses, records) = tokio::try_join!(dfs.clients(), dfs.client_addresses(), dfs.keys())?;
+    let (clients, addresses, records) =
+        tokio::try_join!(dfs.admin().clients(), dfs.admin().client_addresses(), dfs.admin().keys())?;
     let stored = certificates::find(&Layout::of(None, &context.global.cluster)?.dir, config.cluster);
     let holders = certificates::combine(records, stored, &[]).into_iter();
     let names: BTreeMap<_, _> = holders.map(|holder| (holder.info.id, holder.info.name)).collect();
@@ -86,7 +87,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
 }
 
 async fn clear_losses(context: &Context, dfs: &Dfs) -> Result {
-    let losses = dfs_client::api::losses::lost_changes(dfs, true).await?;
+    let losses = dfs.admin().lost_changes(true).await?;
     if context.out.json {
         return context.out.object(json!({"cleared": losses}));
     }

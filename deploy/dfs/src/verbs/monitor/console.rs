@@ -81,7 +81,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
 
 /// The members of the group, at their configured addresses where the cluster file has them.
 async fn current_namenodes(config: &ClusterConfig) -> Result<Vec<NodeAddr>> {
-    let group = Dfs::connect(config, Options::default()).await?.group_members().await;
+    let group = Dfs::connect(config, Options::default()).await?.admin().group_members().await;
     let members = group.map(|group| namenodes::addresses(&group)).unwrap_or_default();
     let as_configured =
         |member: NodeAddr| config.namenodes.iter().find(|node| node.id == member.id).cloned().unwrap_or(member);

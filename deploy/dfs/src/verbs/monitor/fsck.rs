@@ -70,7 +70,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
                 context.limit_to_one_tree();
             }
             if args.accept_loss {
-                report_loss(context, &remote.dfs.accept_loss(None).await.map_err(Failure::from)?);
+                report_loss(context, &remote.dfs.admin().accept_loss(None).await.map_err(Failure::from)?);
             }
             // The walk in group 0 has already crossed the junctions.
             if (args.files || args.locations) && !context.is_repeated() {
@@ -78,7 +78,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
             }
             let mut report = match (attr.inode, args.resume.as_deref()) {
                 (InodeId::ROOT, dir) => steps::check(context, &remote.dfs, dir).await?,
-                (inode, None) => remote.dfs.fsck(inode).await?,
+                (inode, None) => remote.dfs.admin().fsck(inode).await?,
                 (_, Some(_)) => return Err(Failure::usage("--resume works only for a check of /")),
             };
             junctions::complete(context, &remote.dfs, attr.inode, &mut report).await?;
@@ -124,7 +124,7 @@ async fn print_files(context: &Context, args: &Args, remote: &Remote, names: &No
             continue;
         }
         let done = async {
-            let info = remote.dfs.file_info(visit.attr.inode).await?;
+            let info = remote.dfs.admin().file_info(visit.attr.inode).await?;
             let (mut verified, mut stripes) = (None, Stripes::default());
             if args.locations {
                 verified = Some(Verified::ask(&remote.dfs, &status, &info).await);

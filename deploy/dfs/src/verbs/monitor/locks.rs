@@ -11,7 +11,6 @@ use dfs_cli::table::Table;
 use dfs_cli::text::escape;
 use dfs_cli::{junctions, operands, units, users};
 use dfs_client::Dfs;
-use dfs_client::api::{clients, groups};
 use dfs_proto::msg::clients::{LOCKS_LISTED_MAX, ListedLock};
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::locks::{LockMode, LockRange, LockSpace};
@@ -68,12 +67,12 @@ async fn find(
     path: Option<&DfsPath>,
     tally: &mut Tally,
 ) -> Result<(Vec<ListedLock>, Paths, bool)> {
-    let (mut below, mut handles) = (None, groups::handles(&remote.dfs).await?);
+    let (mut below, mut handles) = (None, remote.dfs.group_handles().await?);
     if let Some(path) = path {
         let attr = remote.stat(path).await.map_err(|failure| failure.at(path))?;
         let real = remote.real(path, true).await?;
         if attr.kind != FileKind::Directory {
-            let list = clients::locks(&groups::handle_at(&remote.dfs, attr.inode).await?, Some(attr.inode)).await?;
+            let list = remote.dfs.group_handle_at(attr.inode).await?.admin().locks(Some(attr.inode)).await?;
             return Ok((list.locks, [(attr.inode, real.to_bytes())].into(), list.is_complete));
         }
         below = (!real.is_root()).then(|| real.to_bytes());
@@ -85,9 +84,9 @@ async fn find(
     for (group, dfs) in &handles {
         let ask = async {
             if handles.len() > 1 {
-                promptly(*group, dfs.leader()).await?;
+                promptly(*group, dfs.admin().leader()).await?;
             }
-            let list = clients::locks(dfs, None).await?;
+            let list = dfs.admin().locks(None).await?;
             locks.extend(list.locks);
             is_complete &= list.is_complete;
             Result::Ok(())
@@ -115,7 +114,7 @@ async fn find(
 /// It omits the files that have no name.
 pub async fn paths_of(dfs: &Dfs, mut inodes: Vec<InodeId>) -> std::result::Result<Paths, dfs_client::Error> {
     inodes.dedup();
-    let paths = dfs.paths_of(&inodes).await?;
+    let paths = dfs.admin().paths_of(&inodes).await?;
     Ok(inodes.into_iter().zip(paths).filter_map(|(inode, path)| Some((inode, path?))).collect())
 }
 

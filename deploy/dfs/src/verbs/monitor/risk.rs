@@ -52,7 +52,7 @@ impl Cluster {
             return Err(Failure::temporary("the namenodes have no leader, so every file is unavailable now")
                 .hint("start a majority of the namenodes; `dfs doctor` shows why a node does not respond"));
         }
-        let group = dfs.group_members().await?;
+        let group = dfs.admin().group_members().await?;
         let names = NodeNames::new(&config).with_members(Some(&group)).with_datanodes(&status);
         Ok(Cluster { topology: Topology::of(&status, &group), dfs, status, group, names })
     }
@@ -80,7 +80,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let (critical, listed) = (cluster.topology.majority_depends_on(), cluster.topology.listed());
     let mut losses: BTreeMap<Domain, Loss> = critical.iter().map(|domain| (domain.clone(), Loss::default())).collect();
     let mut unavailable = Loss::default();
-    let exposed = cluster.dfs.exposed_chunks(&[], |exposed| {
+    let exposed = cluster.dfs.admin().exposed_chunks(&[], |exposed| {
         if exposed.holders.is_empty() {
             unavailable.add(exposed.chunk, exposed.bytes);
         }
@@ -128,7 +128,7 @@ pub async fn replicas_on(dfs: &Dfs, node: &DatanodeStatus, chunks: &[ChunkId]) -
     for page in chunks.chunks((REPLY_BYTES / (longest + 64)).max(1)) {
         let request = Manage::Replicas { chunks: page.to_vec() };
         let ManageReply::Replicas(replicas) =
-            dfs.manage(ReplicaAt { node: node.node, addr: node.addr }, request).await?
+            dfs.admin().manage(ReplicaAt { node: node.node, addr: node.addr }, request).await?
         else {
             return Err(Failure::failed("the datanode sent an unexpected reply"));
         };

@@ -37,8 +37,6 @@ use dfs_cli::datanode_trash::DatanodeTrash;
 use dfs_cli::error::{Exit, Failure, Result};
 use dfs_cli::node_names::NodeNames;
 use dfs_cli::units;
-use dfs_client::api::leader;
-use dfs_client::api::losses::lost_changes;
 
 use crate::deadline::within;
 use crate::verbs::nodes::balance;
@@ -125,7 +123,7 @@ pub fn has_leader(status: &Status) -> bool {
 
 /// Only the leader knows.
 pub async fn ask_safe_mode(dfs: &Dfs, status: &Status) -> Option<SafeMode> {
-    if has_leader(status) { within(DEADLINE, dfs.safe_mode()).await? } else { None }
+    if has_leader(status) { within(DEADLINE, dfs.admin().safe_mode()).await? } else { None }
 }
 
 /// The replies that complete a `Status`.
@@ -144,19 +142,19 @@ struct Details {
     classes: Vec<dfs_client::admin::ClassStatus>,
     /// The size and the free space of the disks.
     space: (u64, u64),
-    /// The result of `Dfs::upgrade_status`, if it succeeded.
+    /// The result of `Admin::upgrade_status`, if it succeeded.
     upgrade: Option<Option<UpgradeStatus>>,
 }
 
 impl Details {
     async fn ask(dfs: &Dfs, status: &Status) -> Details {
         let (group, disks, trash, safe_mode, certificates, upgrade) = tokio::join!(
-            within(DEADLINE, dfs.group_members()),
-            dfs.namenode_disks(),
+            within(DEADLINE, dfs.admin().group_members()),
+            dfs.admin().namenode_disks(),
             DatanodeTrash::ask(dfs),
             ask_safe_mode(dfs, status),
             Certificates::ask(dfs),
-            dfs.upgrade_status()
+            dfs.admin().upgrade_status()
         );
         let upgrade = upgrade.ok().filter(|_| status.cluster.is_some());
         let mut details = Details {
@@ -171,13 +169,13 @@ impl Details {
         };
         // Only the leader knows the rest.
         if has_leader(status) {
-            details.stripes = within(DEADLINE, dfs.stripe_status()).await;
+            details.stripes = within(DEADLINE, dfs.admin().stripe_status()).await;
             details.classes = dfs_cli::placement::classes(dfs).await;
-            details.losses = within(DEADLINE, lost_changes(dfs, false)).await.unwrap_or_default();
+            details.losses = within(DEADLINE, dfs.admin().lost_changes(false)).await.unwrap_or_default();
             details.paths = paths::ask(dfs).await;
-            details.duplicates = within(DEADLINE, leader::ask_leader(dfs, calls::Duplicates)).await.unwrap_or_default();
+            details.duplicates = within(DEADLINE, dfs.ask_leader(calls::Duplicates)).await.unwrap_or_default();
             // Unlike `capacity`, the leader counts a file system that several volumes share only once.
-            details.space = within(DEADLINE, leader::ask_leader(dfs, calls::DiskSpace)).await.unwrap_or(details.space);
+            details.space = within(DEADLINE, dfs.ask_leader(calls::DiskSpace)).await.unwrap_or(details.space);
         }
         details
     }

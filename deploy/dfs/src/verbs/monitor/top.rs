@@ -15,7 +15,6 @@ use dfs_cli::table::Table;
 use dfs_cli::{text, units};
 use dfs_client::api::groups::group_of;
 use dfs_client::api::junctions::Paths;
-use dfs_client::api::rates;
 use dfs_client::{ClusterConfig, Dfs};
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::{Caller, NodeId, Role};
@@ -79,7 +78,7 @@ impl Sampler {
             tokio::time::sleep_until(*last + interval).await;
         }
         // The list is missing without a leader.
-        let users = within(USERS_DEADLINE, rates::users(&self.groups[0].dfs)).await.unwrap_or_default();
+        let users = within(USERS_DEADLINE, self.groups[0].dfs.admin().user_activity()).await.unwrap_or_default();
         self.keys.extend(users.iter().filter_map(|user| Some((user.key, user.key_name.clone()?))));
         let users = users.iter().map(|user| report::user(user, &self.keys)).collect();
         let mut report = self.sample_groups().await?;
@@ -126,13 +125,13 @@ impl GroupSampler {
 
     async fn next(&mut self, keys: &BTreeMap<NodeId, String>, paths: Option<&Paths>) -> Result<Report> {
         let now = Instant::now();
-        let mut answers = self.dfs.activity().await;
+        let mut answers = self.dfs.admin().activity().await;
         let responding = || answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
         if responding().next().is_some() && !responding().any(|activity| activity.leading) {
             // The leader may be missing from the cluster file.
-            let group = self.dfs.group_members().await.ok();
+            let group = self.dfs.admin().group_members().await.ok();
             self.names = self.names.clone().with_members(group.as_ref());
-            answers = self.dfs.activity().await;
+            answers = self.dfs.admin().activity().await;
         }
         for activity in answers.iter_mut().flat_map(|(_, answer)| answer) {
             for directory in &mut activity.directories {

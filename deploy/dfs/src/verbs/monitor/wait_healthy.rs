@@ -95,7 +95,7 @@ async fn observe(dfs: &Dfs, under_load: bool) -> Result<Status> {
     let mut status = ask(dfs).await?;
     if under_load {
         // Only namenodes of this release are asked which datanodes are scanning.
-        let unready = dfs.upgrade_status().await?.map(|upgrade| upgrade.unready).unwrap_or_default();
+        let unready = dfs.admin().upgrade_status().await?.map(|upgrade| upgrade.unready).unwrap_or_default();
         status.datanodes.iter_mut().for_each(|node| node.digest_agrees = !unready.contains(&node.node));
     }
     Ok(status)

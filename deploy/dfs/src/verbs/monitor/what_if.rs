@@ -4,7 +4,6 @@ use std::time::Duration;
 use dfs_cli::context::Context;
 use dfs_cli::error::{Failure, Result};
 use dfs_cli::{node_names, text, units};
-use dfs_client::api::groups::others;
 use dfs_proto::msg::admin::{AdminState, Liveness};
 use dfs_proto::msg::diagnose::{Amount, Forecast};
 use dfs_proto::{ErrorKind, NodeId};
@@ -78,7 +77,7 @@ struct Outcome {
 
 pub async fn run(context: &Context, args: Args) -> Result {
     let cluster = Cluster::ask(context).await?;
-    let elsewhere = others(&cluster.dfs).await?.into_iter().flat_map(|config| config.namenodes);
+    let elsewhere = cluster.dfs.other_groups().await?.into_iter().flat_map(|config| config.namenodes);
     let elsewhere: Vec<_> = elsewhere.map(|node| (node.id, node.name, Some(node.addr))).collect();
     let failed = failed_nodes(&cluster, &args, elsewhere, context.is_repeated())?;
     if failed.is_empty() {
@@ -88,14 +87,14 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let (dead, left): (Vec<_>, Vec<_>) = cluster.status.datanodes.iter().partition(|node| failed.contains(&node.node));
     let dead: Vec<NodeId> = dead.iter().map(|node| node.node).collect();
     let (mut unavailable, mut already_unavailable) = (Loss::default(), Loss::default());
-    let exposed = cluster.dfs.exposed_chunks(&dead, |exposed| match &exposed.holders[..] {
+    let exposed = cluster.dfs.admin().exposed_chunks(&dead, |exposed| match &exposed.holders[..] {
         [] => already_unavailable.add(exposed.chunk, exposed.bytes),
         holders if holders.iter().all(|node| failed.contains(node)) => unavailable.add(exposed.chunk, exposed.bytes),
         _ => {}
     });
     exposed.await?;
     loss::find_files(context, &cluster.dfs, vec![&mut unavailable, &mut already_unavailable], &args.listing).await?;
-    let forecast = cluster.dfs.forecast(&dead).await?;
+    let forecast = cluster.dfs.admin().forecast(&dead).await?;
     let writable = left.iter().filter(|node| {
         let has_volume = node.volumes.iter().any(|volume| volume.failed.is_none() && !volume.draining);
         node.liveness == Liveness::Live && node.admin_state == AdminState::Serving && has_volume

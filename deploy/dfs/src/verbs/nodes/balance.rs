@@ -62,7 +62,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             .hint("resume it with `dfs balance on --wait`"));
     }
     if wanted != before {
-        dfs.set_balance(wanted).await?;
+        dfs.admin().set_balance(wanted).await?;
     }
     let totals = if args.wait { wait(context, &dfs).await? } else { Totals::ask(&dfs).await? };
     show(context, &totals.checked(context), &names)

@@ -8,7 +8,7 @@ use dfs_cli::error::{Failure, Result};
 use dfs_cli::layout::{Kind, Layout};
 use dfs_cli::table::Table;
 use dfs_cli::text::{plural, quote};
-use dfs_client::api::groups::{self, group_of};
+use dfs_client::api::groups::group_of;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::ErrorKind;
 use dfs_proto::msg::admin::{Liveness, Status};
@@ -98,7 +98,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
 /// Asks the leader to accept a loss only after a refusal has shown what would be lost.
 async fn retire(context: &Context, dfs: &Dfs, args: &Remove, junctions: &[Vec<u8>]) -> Result {
     let group = args.number;
-    let Err(error) = groups::remove(dfs, group, false).await else { return Ok(()) };
+    let Err(error) = dfs.admin().remove_metadata_group(group, false).await else { return Ok(()) };
     match error.kind {
         ErrorKind::NotEmpty if Reason::of(error.kind, &error.message) == Some(Reason::OnlyLeftovers) => {
             if !args.purge && !args.accept_loss {
@@ -120,7 +120,7 @@ async fn retire(context: &Context, dfs: &Dfs, args: &Remove, junctions: &[Vec<u8
         }
         _ => return Err(error.into()),
     }
-    Ok(groups::remove(dfs, group, true).await?)
+    Ok(dfs.admin().remove_metadata_group(group, true).await?)
 }
 
 fn question(group: GroupId, junctions: &[Vec<u8>]) -> String {
@@ -152,7 +152,7 @@ async fn remove(context: &Context, dfs: &Dfs, args: &Remove) -> Result {
 
 /// A new group has the newest rules, so it would refuse the previous release and prevent a rollback.
 async fn require_finalized(dfs: &Dfs) -> Result {
-    if dfs.upgrade_status().await?.is_some_and(|status| status.finalized) {
+    if dfs.admin().upgrade_status().await?.is_some_and(|status| status.finalized) {
         return Ok(());
     }
     Err(Failure::failed("a group can be added only after the upgrade is finalized").hint("dfs upgrade finalize"))
@@ -161,11 +161,11 @@ async fn require_finalized(dfs: &Dfs) -> Result {
 /// The lowest number that no group has had.
 pub async fn next_number(dfs: &Dfs) -> Result<GroupId> {
     require_finalized(dfs).await?;
-    if dfs.safe_mode().await?.is_some() {
+    if dfs.admin().safe_mode().await?.is_some() {
         return Err(Failure::failed("a group cannot be added in safe mode").hint("dfs safe-mode"));
     }
-    let mut used = groups::removed(dfs).await?;
-    used.extend(groups::others(dfs).await?.iter().map(group_of));
+    let mut used = dfs.removed_groups().await?;
+    used.extend(dfs.other_groups().await?.iter().map(group_of));
     let unused = GroupId::all().skip(1).find(|group| !used.contains(group));
     unused.ok_or_else(|| {
         Failure::failed(format!("a cluster has at most {GROUPS_MAX} metadata groups, including removed ones"))
@@ -193,7 +193,7 @@ pub async fn bring_up(context: &Context, layout: &Layout, dfs: &Dfs, wanted: Opt
 /// Every step can be repeated. Returns how many processes it started.
 async fn add(context: &Context, layout: &Layout, dfs: &Dfs, group: GroupId) -> Result<usize> {
     let file = layout.group_toml(group);
-    let is_listed = groups::others(dfs).await?.iter().any(|config| group_of(config) == group);
+    let is_listed = dfs.other_groups().await?.iter().any(|config| group_of(config) == group);
     let settings = layout.up_toml().exists().then(|| Settings::load(layout)).transpose()?;
     if !file.exists() {
         let Some(settings) = settings.as_ref().filter(|_| !is_listed) else {
@@ -226,7 +226,7 @@ async fn add(context: &Context, layout: &Layout, dfs: &Dfs, group: GroupId) -> R
 async fn join(first: &Dfs, config: &ClusterConfig, is_listed: bool) -> Result {
     let (own, deadline) = (Dfs::connect(config, Options::default()).await?, Instant::now() + DEADLINE);
     // A restored group 0 gets its list back from the datanodes.
-    let is_new = !is_listed && first.safe_mode().await?.is_none();
+    let is_new = !is_listed && first.admin().safe_mode().await?.is_none();
     if is_new {
         require_finalized(first).await?;
     }
@@ -235,7 +235,7 @@ async fn join(first: &Dfs, config: &ClusterConfig, is_listed: bool) -> Result {
         ready::form(&own, config).await?;
     }
     if is_listed || is_new {
-        groups::add(first, config).await?;
+        first.admin().add_metadata_group(config).await?;
     }
     let live = |status: Status| status.datanodes.iter().filter(|node| node.liveness == Liveness::Live).count();
     loop {
@@ -253,7 +253,7 @@ async fn join(first: &Dfs, config: &ClusterConfig, is_listed: bool) -> Result {
 }
 
 async fn list(context: &Context, config: ClusterConfig, dfs: &Dfs) -> Result {
-    let reports = Report::of_all(context, [vec![config], groups::others(dfs).await?].concat()).await;
+    let reports = Report::of_all(context, [vec![config], dfs.other_groups().await?].concat()).await;
     if context.out.json {
         context.out.object(json!({"metadata_groups": reports.iter().map(Report::object).collect::<Vec<_>>()}))?;
     } else {

@@ -11,8 +11,7 @@ use dfs_cli::remote::Remote;
 use dfs_cli::table::Table;
 use dfs_cli::text::quote;
 use dfs_cli::{operands, quota_domains, users};
-use dfs_client::api::groups::{group_of, others};
-use dfs_client::api::junctions;
+use dfs_client::api::groups::group_of;
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::junctions::JunctionId;
 use dfs_proto::{Attr, ErrorKind};
@@ -94,7 +93,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
 }
 
 async fn groups(remote: &Remote) -> Result<Vec<GroupId>> {
-    Ok(others(&remote.dfs).await?.iter().map(group_of).collect())
+    Ok(remote.dfs.other_groups().await?.iter().map(group_of).collect())
 }
 
 async fn require_group(remote: &Remote, group: GroupId) -> Result {
@@ -108,7 +107,7 @@ async fn require_group(remote: &Remote, group: GroupId) -> Result {
 async fn add(remote: &Remote, path: &DfsPath, group: GroupId) -> Result<Attr> {
     require_group(remote, group).await?;
     let (parent, name) = remote.place(path).await?;
-    let added = junctions::add(&remote.dfs, &remote.caller, parent, &name, group, 0o777, users::umask()).await;
+    let added = remote.dfs.admin().add_junction(&remote.caller, parent, &name, group, 0o777, users::umask()).await;
     added.map_err(|error| match error.kind {
         ErrorKind::Exists => Failure::of(error.kind, "already exists")
             .at(path)
@@ -122,13 +121,13 @@ async fn attach(remote: &Remote, path: &DfsPath, id: JunctionId) -> Result<Attr>
         return Err(Failure::of(ErrorKind::NotFound, format!("no junction has the ID {id}")).hint("dfs junction list"));
     }
     let (parent, name) = remote.place(path).await?;
-    let attached = junctions::attach(&remote.dfs, &remote.caller, parent, &name, id.target()).await;
+    let attached = remote.dfs.admin().attach_junction(&remote.caller, parent, &name, id.target()).await;
     attached.map_err(|error| Failure::from(error).at(path))
 }
 
 async fn remove(context: &Context, remote: &Remote, path: &DfsPath) -> Result {
     let (parent, name) = remote.place(path).await?;
-    junctions::remove(&remote.dfs, &remote.caller, parent, &name).await.map_err(|error| match error.kind {
+    remote.dfs.admin().remove_junction(&remote.caller, parent, &name).await.map_err(|error| match error.kind {
         ErrorKind::NotEmpty => {
             let hint = format!("`dfs rm -r {}` removes the junction with its contents", quote(path.to_bytes()));
             Failure::from(error).at(path).hint(hint)

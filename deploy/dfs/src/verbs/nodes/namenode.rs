@@ -110,7 +110,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         Question::Leader => leader(context).await,
         Question::PurgeLog => {
             let dfs = Dfs::connect(&context.config()?, Options::default()).await?;
-            dfs.purge_log().await?;
+            dfs.admin().purge_log().await?;
             context.out.note("log purged");
             Ok(())
         }
@@ -140,7 +140,7 @@ async fn serve(path: PathBuf) -> Result {
 
 async fn leader(context: &Context) -> Result {
     let dfs = Dfs::connect(&context.config()?, Options::default()).await?;
-    let leader = dfs.leader().await?;
+    let leader = dfs.admin().leader().await?;
     if context.out.json {
         return context.out.object(json!({"name": leader.name, "node": leader.id, "addr": leader.addr}));
     }

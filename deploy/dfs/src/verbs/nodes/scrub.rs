@@ -51,7 +51,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     }
     let asked_before: BTreeMap<NodeId, u64> =
         before.datanodes.iter().map(|node| (node.node, node.scrub.map_or(0, |scrub| scrub.asked_s))).collect();
-    dfs.scrub(wanted.clone()).await?;
+    dfs.admin().scrub(wanted.clone()).await?;
     if !args.wait {
         let count = plural(wanted.len(), "datanode");
         context.out.note(format!("started a scrub on {count}; `dfs scrub` shows the progress"));
@@ -93,7 +93,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             };
         }
         if !untold.is_empty() && repeated.elapsed() >= REPEAT {
-            dfs.scrub(untold).await?;
+            dfs.admin().scrub(untold).await?;
             repeated = Instant::now();
         }
         progress.note(&context.out, format!("{} left, {}", plural(left, "replica"), units::human(left_bytes)));

@@ -105,9 +105,9 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let has_failed = !matches!(request, Manage::AddVolume { .. }) && guard::has_failed(&dfs, node, &path).await?;
     if !may_lose {
         if has_failed {
-            for config in dfs_client::api::groups::others(&dfs).await? {
+            for config in dfs.other_groups().await? {
                 let group = Dfs::connect(&config, Options::default()).await?;
-                group.leader().await?;
+                group.admin().leader().await?;
                 guard::require_no_loss(&group, &status, node, &path, &names).await?;
             }
             guard::require_no_loss(&dfs, &status, node, &path, &names).await?;
@@ -132,13 +132,14 @@ pub async fn run(context: &Context, args: Args) -> Result {
     };
     let at = ReplicaAt { node: node.node, addr: node.addr };
     if matches!(args.task, Task::Add { system_disk: false, .. })
-        && let ManageReply::Volumes(others) = dfs.manage(at, Manage::SameFileSystem { path: path.clone() }).await?
+        && let ManageReply::Volumes(others) =
+            dfs.admin().manage(at, Manage::SameFileSystem { path: path.clone() }).await?
         && others == ["/"]
     {
         return Err(Failure::usage(format!("no disk is mounted at {} on the machine of {name}", escape(&path)))
             .hint("mount it and repeat the command, or pass --system-disk to store the data on the system disk"));
     }
-    let asked = dfs.manage(at, request.clone()).await;
+    let asked = dfs.admin().manage(at, request.clone()).await;
     let relabels = label.is_some() && asked.as_ref().is_err_and(|error| error.kind == ErrorKind::Exists);
     if !relabels {
         asked.map_err(|error| refused(error.into(), &request, &names.argument(node.node)))?;
@@ -146,7 +147,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     if let Some(label) = label {
         let class = Some(label).filter(|class| class.as_str() != "none");
         let now = class.as_ref().map_or("no class".to_owned(), |class| format!("the class {class}"));
-        let labelled = dfs.manage(at, Manage::LabelVolume { path: path.clone(), class }).await;
+        let labelled = dfs.admin().manage(at, Manage::LabelVolume { path: path.clone(), class }).await;
         labelled.map_err(|error| Failure::from(error).cause("the volume was added, but its class was not set"))?;
         said = format!("{} is a volume of {name} and has {now}", escape(&path));
     }
@@ -160,7 +161,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
     }
     if !relabels && !matches!(request, Manage::DrainVolume { .. }) {
         // The volume is in use by now, so a failure of this request is not one of the command.
-        if let Ok(ManageReply::Volumes(others)) = dfs.manage(at, Manage::SameFileSystem { path: path.clone() }).await
+        if let Ok(ManageReply::Volumes(others)) =
+            dfs.admin().manage(at, Manage::SameFileSystem { path: path.clone() }).await
             && let Some(other) = others.first()
         {
             context.out.warning(format!(

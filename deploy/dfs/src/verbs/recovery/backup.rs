@@ -114,7 +114,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
 }
 
 async fn list(context: &Context) -> Result {
-    let backups = Dfs::connect(&context.config()?, Options::default()).await?.backups().await?;
+    let backups = Dfs::connect(&context.config()?, Options::default()).await?.admin().backups().await?;
     if context.out.json {
         let list = backups.list.iter().map(|backup| {
             let taken = units::utc_time(backup.taken);
@@ -140,14 +140,14 @@ async fn list(context: &Context) -> Result {
 
 async fn remove(context: &Context, names: &[String]) -> Result {
     let dfs = Dfs::connect(&context.config()?, Options::default()).await?;
-    let known = dfs.backups().await?.list;
+    let known = dfs.admin().backups().await?.list;
     let names: Vec<_> = names.iter().map(|typed| files::name_in(typed)).collect();
     if let Some(name) = names.iter().find(|name| known.iter().all(|backup| backup.name != **name)) {
         return Err(Failure::of(ErrorKind::NotFound, format!("there is no backup `{name}`"))
             .hint("`dfs backup list` shows the backups"));
     }
     for name in names {
-        dfs.remove_backup(name).await?;
+        dfs.admin().remove_backup(name).await?;
         context.out.note(format!("backup {} removed; its file is now useless", escape(name)));
     }
     Ok(())

@@ -7,7 +7,6 @@ use dfs_cli::error::{Failure, Result};
 use dfs_cli::node_names::NodeNames;
 use dfs_cli::units::{self, TypedDuration};
 use dfs_client::api::groups::group_of;
-use dfs_client::api::leader::ask_leader;
 use dfs_client::{Dfs, Options};
 use dfs_proto::msg::admin::{Liveness, ProblemKind};
 use dfs_proto::msg::backup::{KnownBackup, SafeMode};
@@ -68,7 +67,7 @@ const PREDATES_RESTORE: &str = "the backup predates a full restore or another re
 pub async fn run(context: &Context, args: Args) -> Result {
     let config = context.config()?;
     let (dfs, names) = (Dfs::connect(&config, Options::default()).await?, NodeNames::new(&config));
-    let mut state = dfs.safe_mode().await?;
+    let mut state = dfs.admin().safe_mode().await?;
     match args.task {
         None => {}
         Some(Task::Wait { timeout }) => {
@@ -78,7 +77,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
                     return Err(Failure::temporary(waiting).hint("`dfs datanode list` shows which datanodes are live"));
                 }
                 tokio::time::sleep(POLL).await;
-                state = dfs.safe_mode().await?;
+                state = dfs.admin().safe_mode().await?;
             }
         }
         Some(Task::Leave { force, discard_newer }) => {
@@ -95,7 +94,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
                     }
                     check_complete(&dfs, &current, &names).await?;
                 }
-                dfs.leave_safe_mode().await?;
+                dfs.admin().leave_safe_mode().await?;
                 context.out.note("metadata backups that `dfs backup list` does not show are now invalid");
             }
             if group_of(&config).is_first() {
@@ -134,7 +133,7 @@ async fn warn_of_other_groups(context: &Context, dfs: &Dfs) {
     });
     for (group, own) in others {
         let program = dfs_cli::groups::program(context, group);
-        context.out.warning(match dfs_cli::groups::promptly(group, own.safe_mode()).await {
+        context.out.warning(match dfs_cli::groups::promptly(group, own.admin().safe_mode()).await {
             Ok(None) => continue,
             Ok(Some(_)) => format!("metadata group {group} is still read-only; run `{program} safe-mode leave`"),
             Err(failure) => format!("metadata group {group} may still be in safe mode: {failure}"),
@@ -151,7 +150,7 @@ async fn check_complete(dfs: &Dfs, state: &SafeMode, names: &NodeNames) -> Resul
             false => "start the stopped datanodes; if they are permanently lost, check `dfs fsck` and pass --force",
         }));
     }
-    let report = dfs.fsck(InodeId::ROOT).await?;
+    let report = dfs.admin().fsck(InodeId::ROOT).await?;
     if report.chunks.missing > 0 || report.problems.iter().any(|problem| problem.kind == ProblemKind::Inconsistent) {
         return Err(Failure::failed("some data that the metadata names is missing or inconsistent")
             .cause("`dfs fsck` names the affected files")
@@ -164,7 +163,7 @@ async fn check_complete(dfs: &Dfs, state: &SafeMode, names: &NodeNames) -> Resul
 
 /// The backup that the datanodes know and the restored state lacks. Without a name it stands for a later restore.
 async fn lacking(dfs: &Dfs) -> Result<Option<KnownBackup>> {
-    let (backup, in_safe_mode) = ask_leader(dfs, calls::NewestBackup { known: None }).await?;
+    let (backup, in_safe_mode) = dfs.ask_leader(calls::NewestBackup { known: None }).await?;
     Ok(backup.filter(|_| in_safe_mode))
 }
 

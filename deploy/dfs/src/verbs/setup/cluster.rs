@@ -221,7 +221,7 @@ async fn add(context: &Context, args: &Add) -> Result {
     };
     let config = load_config(&layout.group_toml(group_of(&context.config()?)))?;
     let dfs = dfs_cli::groups::program(context, group_of(&config));
-    let group = Dfs::connect(&config, Options::default()).await?.group_members().await?;
+    let group = Dfs::connect(&config, Options::default()).await?.admin().group_members().await?;
     let new = machines::add_namenode(&layout, &config, &group, machine, setup)?;
     let made = Made { context, layout: &layout, config: &config, machines, setup, later: Some(&new) };
     if context.out.json {

@@ -89,8 +89,11 @@ pub async fn run(context: &Context, args: Args) -> Result {
         Some(Task::Set { key, value }) => {
             let value = key.parse(&value).map_err(Failure::usage)?;
             let dfs = Dfs::connect(&context.config()?, Options::default()).await?;
-            dfs.set_setting(key, value).await?;
-            if key == Setting::Replication && value > 1 && dfs.settings().await?.contains(&(Setting::MinCopies, 1)) {
+            dfs.admin().set_setting(key, value).await?;
+            if key == Setting::Replication
+                && value > 1
+                && dfs.admin().settings().await?.contains(&(Setting::MinCopies, 1))
+            {
                 context.out.warning("a sync still waits for only one disk; run `dfs config set min-copies 2`");
             }
             match context.out.json {
@@ -102,7 +105,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
 }
 
 async fn get(context: &Context, key: Option<Setting>) -> Result {
-    let mut settings = Dfs::connect(&context.config()?, Options::default()).await?.settings().await?;
+    let mut settings = Dfs::connect(&context.config()?, Options::default()).await?.admin().settings().await?;
     settings.retain(|(setting, _)| !setting.is_retired() && key.is_none_or(|key| key == *setting));
     if context.out.json {
         return context.out.object(object(&settings));

@@ -106,10 +106,10 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     let mut status = waiter.namenodes().await?;
     let wanted = args.namenodes.unwrap_or(config.namenodes.len());
     while config.namenodes.len() < wanted {
-        let new = namenodes::start_new(&layout, &config, &dfs.group_members().await?, log)?;
+        let new = namenodes::start_new(&layout, &config, &dfs.admin().group_members().await?, log)?;
         let node = new.node;
-        let added = dfs.change_group(GroupRequest::Add(new)).await;
-        namenodes::settle(&layout, &mut config, &dfs.group_members().await?, [node]).await?;
+        let added = dfs.admin().change_group(GroupRequest::Add(new)).await;
+        namenodes::settle(&layout, &mut config, &dfs.admin().group_members().await?, [node]).await?;
         added?;
         status = Waiter { layout: &layout, config: &config, dfs: &dfs, removed: Vec::new() }.namenodes().await?;
         started += 1;
@@ -173,7 +173,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
         report.line("gateway", "ready", start_gateway.elapsed())?;
         serving = Some((gateway, key));
     }
-    if dfs.upgrade_status().await.is_ok_and(|status| status.is_some_and(|status| !status.finalized)) {
+    if dfs.admin().upgrade_status().await.is_ok_and(|status| status.is_some_and(|status| !status.finalized)) {
         context.out.warning(
             "this cluster keeps the format of the previous release, which can still run it; new features are off until \
              you run `dfs upgrade finalize`",

@@ -55,7 +55,7 @@ const ALL_PREVIOUS: &str = "the namenodes run the previous release";
 pub async fn run(context: &Context, args: Args) -> Result {
     let config = context.config()?;
     let dfs = Dfs::connect(&config, Options::default()).await?;
-    let names = NodeNames::new(&config).with_members(Some(&dfs.group_members().await?));
+    let names = NodeNames::new(&config).with_members(Some(&dfs.admin().group_members().await?));
     if let Some(Task::Finalize { timeout }) = args.task {
         let timeout = context.out.checked(&timeout);
         // A finalized group cannot be rolled back, so group 0 waits until all others are ready too.
@@ -69,7 +69,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
             return context.out.line("the upgrade is finalized");
         }
     }
-    let status = dfs.upgrade_status().await?;
+    let status = dfs.admin().upgrade_status().await?;
     if context.out.json {
         return context.out.object(object(status.as_ref(), &names));
     }
@@ -96,7 +96,7 @@ async fn settled_status(dfs: &Dfs, timeout: Duration) -> Result<UpgradeStatus> {
     let start = Instant::now();
     // A new leader learns the release of each session with its next renewal, and the session of a dead client expires.
     loop {
-        let Some(status) = dfs.upgrade_status().await? else {
+        let Some(status) = dfs.admin().upgrade_status().await? else {
             return Err(Failure::failed(format!("cannot finalize the upgrade: {ALL_PREVIOUS}")));
         };
         let is_blocked = status.pending.iter().any(|process| process.program.release.is_some());
@@ -122,7 +122,7 @@ async fn require_ready(config: &ClusterConfig, timeout: Duration) -> Result {
             format!("{} {} {state}", process.kind.as_str(), escape(&name(process, &NodeNames::new(config))))
         }
         None if !status.leading => "the leader did not respond".to_owned(),
-        None if dfs.safe_mode().await?.is_some() => {
+        None if dfs.admin().safe_mode().await?.is_some() => {
             return Err(Failure::failed("cannot finalize the upgrade in safe mode").hint("dfs safe-mode"));
         }
         None => return Ok(()),
@@ -138,7 +138,7 @@ async fn finalize(dfs: &Dfs, names: &NodeNames, timeout: Duration) -> Result {
         let text = format!("cannot finalize the upgrade: namenode {} runs the previous release", name(old, names));
         return Err(Failure::failed(text).hint(PENDING_HINT));
     }
-    dfs.finalize_upgrade().await.map_err(Failure::from).map_err(|failure| match failure.wire_kind() {
+    dfs.admin().finalize_upgrade().await.map_err(Failure::from).map_err(|failure| match failure.wire_kind() {
         Some(ErrorKind::InvalidArgument) => failure.hint(PENDING_HINT),
         _ => failure,
     })

@@ -4,7 +4,6 @@ use std::fs::{self, File};
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::process::Command;
 
-use dfs_client::api::fencing::qualified_in_session;
 use dfs_client::proto::msg::meta::Op;
 use dfs_client::{Caller, ClusterConfig, Dfs, InodeId, Options, SetAttr};
 
@@ -50,7 +49,7 @@ fn the_leader_completes_a_truncation(bed: &Bed) {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
         let dfs = Dfs::connect(&ClusterConfig::load(&bed.cluster.config()).unwrap(), Options::default()).await.unwrap();
         let op = Op::SetAttr { inode, set: SetAttr { size_bytes: Some(1), ..SetAttr::default() }, grant: None };
-        qualified_in_session(&dfs, dfs.lock_session().await.unwrap(), &Caller::ROOT, op, None).await.unwrap();
+        dfs.mutate_in_session(dfs.lock_session().await.unwrap(), &Caller::ROOT, op, None).await.unwrap();
     });
     wait_until("the truncation is complete", || fs::metadata(&path).unwrap().len() == 1);
 }

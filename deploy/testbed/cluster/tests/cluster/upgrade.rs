@@ -43,7 +43,7 @@ fn keys(cluster: &Cluster) -> Vec<String> {
     Runtime::new().unwrap().block_on(async {
         let dfs = Dfs::connect(&ClusterConfig::load(&cluster.config()).unwrap(), Options::default()).await.unwrap();
         let start = (dfs.resolve(&Caller::ROOT, "/folder").await.unwrap(), None);
-        let page = dfs_client::api::listing::list_keys(&dfs, &Caller::ROOT, &start, &listing).await.unwrap();
+        let page = dfs.list_object_keys(&Caller::ROOT, &start, &listing).await.unwrap();
         dfs.shutdown().await.unwrap();
         page.items.into_iter().map(|(key, _)| key).collect()
     })

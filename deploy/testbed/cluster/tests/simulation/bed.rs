@@ -175,7 +175,7 @@ impl Bed {
         }
         bed.nodes.iter_mut().for_each(Node::start);
         let members = bed.config.namenodes.iter().map(|node| Member { node: node.id, addr: node.addr }).collect();
-        bed.observer.initialize(members, 3, 2).await.map_err(|error| anyhow!("form the cluster: {error}"))?;
+        bed.observer.admin().initialize(members, 3, 2).await.map_err(|error| anyhow!("form the cluster: {error}"))?;
         bed.connect_clients().await?;
         Ok(bed)
     }
@@ -323,7 +323,7 @@ impl Bed {
 
     /// Gives a client the persistent cache that all clients share.
     pub fn with_cache(&self, dfs: Dfs) -> Dfs {
-        dfs_client::api::disk_cache::enable(&dfs, &self.dir.path().join("cache"), 16 << 20);
+        dfs.enable_disk_cache(&self.dir.path().join("cache"), 16 << 20);
         dfs
     }
 
@@ -348,7 +348,7 @@ impl Bed {
 
     /// The position of the leader, or of another namenode while there is no leader.
     pub async fn leader(&self) -> usize {
-        let answers = self.observer.each_namenode().await;
+        let answers = self.observer.admin().each_namenode().await;
         let leader =
             answers.iter().filter(|answer| answer.leader == Some(answer.from)).max_by_key(|answer| answer.term);
         leader.map_or(0, |leader| leader.from.0 as usize - 1)
@@ -359,7 +359,7 @@ impl Bed {
         let to = NodeId(index as u64 + 1);
         let end = Instant::now() + HAND_OVER;
         // The namenode must catch up before it can become the leader.
-        while !matches!(self.observer.change_group(GroupRequest::HandOver { to }).await, Ok(GroupReply::Leads(now)) if now == to)
+        while !matches!(self.observer.admin().change_group(GroupRequest::HandOver { to }).await, Ok(GroupReply::Leads(now)) if now == to)
         {
             ensure!(Instant::now() < end, "the lead cannot be handed to nn{}", to.0);
             // Like all times here, this is virtual time.
@@ -416,8 +416,8 @@ impl Bed {
 
 pub async fn download_backup(admin: &Dfs, name: &str) -> Result<Vec<u8>> {
     // An earlier attempt may have left its pin.
-    admin.remove_backup(name).await?;
-    download_begun(admin, &admin.begin_backup(name, "memory").await?).await
+    admin.admin().remove_backup(name).await?;
+    download_begun(admin, &admin.admin().begin_backup(name, "memory").await?).await
 }
 
 pub async fn download_begun(admin: &Dfs, manifest: &BackupManifest) -> Result<Vec<u8>> {
@@ -425,12 +425,12 @@ pub async fn download_begun(admin: &Dfs, manifest: &BackupManifest) -> Result<Ve
     let mut next = Some(BackupCursor::default());
     while let Some(from) = next {
         let page;
-        (page, next) = admin.backup_page(name, &from).await?;
+        (page, next) = admin.admin().backup_page(name, &from).await?;
         if !page.rows.is_empty() {
             writer.page(&page)?;
         }
     }
-    admin.finish_backup(name).await?;
+    admin.admin().finish_backup(name).await?;
     Ok(writer.finish()?)
 }
 

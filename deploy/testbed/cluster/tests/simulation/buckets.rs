@@ -36,7 +36,7 @@ const fn user(uid: u32) -> Caller {
 pub fn on_a_cluster(test: impl AsyncFnOnce(&Bed) -> Result<()>) {
     let work = async {
         let bed = small_cluster().await?;
-        bed.observer.set_setting(Setting::UserSnapshots, 1).await?;
+        bed.observer.admin().set_setting(Setting::UserSnapshots, 1).await?;
         Box::pin(test(&bed)).await?;
         bed.stop().await
     };

@@ -125,7 +125,7 @@ pub async fn of_two_mounts_in_one_directory() -> Result<()> {
         let found = read(&bed.observer, dir, &text).await?;
         ensure!(found == text, "file {number} has {found:?}");
     }
-    let report = bed.observer.fsck(InodeId::ROOT).await?;
+    let report = bed.observer.admin().fsck(InodeId::ROOT).await?;
     ensure!(report.problems.iter().all(|problem| problem.kind != ProblemKind::Inconsistent), "{report:?}");
     bed.clients.clear();
     bed.stop().await
@@ -195,7 +195,7 @@ fn require_batched(what: &str, commits: u64, operations: usize) -> Result<()> {
 }
 
 pub async fn log_index(bed: &Bed) -> Result<u64> {
-    let status = bed.observer.status_any().await?;
+    let status = bed.observer.admin().status_any().await?;
     status.namenodes.iter().map(|node| node.last_log_index).max().context("no namenode answers")
 }
 

@@ -23,8 +23,8 @@ const SAMPLES: u64 = 100;
 
 async fn start(costs: Simulated) -> Result<Bed> {
     let mut bed = Bed::start_on(Hardware { datanodes: 1, disks: |_| &[], raft_slowdown: 1 }, 1).await?;
-    bed.observer.set_setting(dfs_client::admin::Setting::MinCopies, 1).await?;
-    bed.observer.set_setting(dfs_client::admin::Setting::Replication, 1).await?;
+    bed.observer.admin().set_setting(dfs_client::admin::Setting::MinCopies, 1).await?;
+    bed.observer.admin().set_setting(dfs_client::admin::Setting::Replication, 1).await?;
     costs.install(&bed.fabric);
     for node in 0..bed.nodes.len() {
         bed.stop_node(node).await;

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use dfs_client::api::groups;
 use dfs_client::{Caller, Dfs, Options};
 use dfs_proto::msg::admin::{AdminState, AdminStateChange, Liveness};
 use dfs_proto::msg::data::{Manage, ManageReply};
@@ -49,7 +48,7 @@ pub fn run(scenario: impl AsyncFnOnce(&mut Bed) -> Result<()>) {
 async fn write(dfs: &Dfs, path: &'static str) -> Result<ChunkId> {
     dfs.write_file(&ROOT, path, path.into()).await?;
     let inode = dfs.resolve(&ROOT, path).await?.inode;
-    let chunk = dfs.file_info(inode).await?.chunks[0].chunk;
+    let chunk = dfs.admin().file_info(inode).await?.chunks[0].chunk;
     ensure!(inode.0 / GROUP_INODES == GroupId::of_chunk(chunk).index() as u64, "inode {inode} has chunk {chunk}");
     Ok(chunk)
 }
@@ -64,7 +63,8 @@ async fn write_sealed(dfs: Dfs, path: &'static str) -> Result<ChunkId> {
 async fn holders(bed: &Bed, chunk: ChunkId) -> Result<Vec<usize>> {
     let mut found = Vec::new();
     for at in bed.datanodes() {
-        let reply = bed.observer.manage(bed.nodes[at].data_address(), Manage::Replicas { chunks: vec![chunk] }).await?;
+        let reply =
+            bed.observer.admin().manage(bed.nodes[at].data_address(), Manage::Replicas { chunks: vec![chunk] }).await?;
         found.extend(matches!(reply, ManageReply::Replicas(replicas) if !replicas.is_empty()).then_some(at));
     }
     Ok(found)
@@ -75,7 +75,8 @@ fn kind<T>(result: dfs_client::Result<T>) -> Option<ErrorKind> {
 }
 
 async fn admin_state(dfs: &Dfs, node: NodeId) -> Result<AdminState> {
-    Ok(dfs.status_any().await?.datanodes.iter().find(|it| it.node == node).context("no such datanode")?.admin_state)
+    let status = dfs.admin().status_any().await?;
+    Ok(status.datanodes.iter().find(|it| it.node == node).context("no such datanode")?.admin_state)
 }
 
 #[test]
@@ -105,35 +106,34 @@ fn each_deletion_guard_is_enough_and_without_all_three_the_data_is_lost() {
 fn keys_and_settings_reach_every_group_and_a_silent_group_is_named() {
     run(async |bed| {
         let first = bed.observer.clone();
-        first.revoke(NodeId(301)).await?;
-        first.set_setting(Setting::MinCopies, 1).await?;
-        first.set_setting(Setting::Replication, 1).await?;
+        first.admin().revoke(NodeId(301)).await?;
+        first.admin().set_setting(Setting::MinCopies, 1).await?;
+        first.admin().set_setting(Setting::Replication, 1).await?;
         let second = bed.add_group(3).await?;
-        ensure!(second.settings().await? == first.settings().await?);
+        ensure!(second.admin().settings().await? == first.admin().settings().await?);
         ensure!(kind(bed.group_client(301, Options::default()).await?.ready().await) == Some(ErrorKind::Forbidden));
 
         let scopes =
             [Scope { read_only: true, ..Scope::default() }, Scope { subtree: Some(InodeId::ROOT), ..Scope::default() }];
         for (id, scope) in (RESTRICTED_IDS.start..).zip(scopes) {
             let (name, subtree_path) = (id.to_string(), String::new());
-            first
-                .register_key(KeyInfo {
-                    id: NodeId(id),
-                    name,
-                    role: Role::Client,
-                    scope,
-                    subtree_path,
-                    expires: None,
-                    temporary: false,
-                })
-                .await?;
+            let info = KeyInfo {
+                id: NodeId(id),
+                name,
+                role: Role::Client,
+                scope,
+                subtree_path,
+                expires: None,
+                temporary: false,
+            };
+            first.admin().register_key(info).await?;
             let written = bed.group_client(id, Options::default()).await?.write_file(&ROOT, "/no", "x".into()).await;
             ensure!(kind(written) == Some(if scope.read_only { ErrorKind::ReadOnly } else { ErrorKind::AccessDenied }));
         }
 
         // Work in one group adds nothing to the other's log, except for one comparison of its states.
         let entries = async || {
-            anyhow::Ok(first.status_any().await?.namenodes.iter().map(|node| node.last_log_index).sum::<u64>())
+            anyhow::Ok(first.admin().status_any().await?.namenodes.iter().map(|node| node.last_log_index).sum::<u64>())
         };
         let (before, user) = (entries().await?, bed.group_client(302, Options::default()).await?);
         for _ in 0..10 {
@@ -142,21 +142,21 @@ fn keys_and_settings_reach_every_group_and_a_silent_group_is_named() {
         ensure!(entries().await? <= before + 1);
 
         let to = bed.groups[0].nodes[2].id;
-        second.change_group(GroupRequest::HandOver { to }).await?;
-        first.revoke(NodeId(302)).await?;
-        ensure!(second.revoked_keys().await?.contains(&NodeId(302)));
+        second.admin().change_group(GroupRequest::HandOver { to }).await?;
+        first.admin().revoke(NodeId(302)).await?;
+        ensure!(second.admin().revoked_keys().await?.contains(&NodeId(302)));
         until("the session has ended", async || Ok(write(&user, "/revoked").await.is_err())).await?;
-        ensure!(kind(first.revoke(to).await) == Some(ErrorKind::InvalidArgument));
-        ensure!(kind(second.revoke(NodeId(9)).await) == Some(ErrorKind::NotSupported));
-        ensure!(kind(first.begin_backup("a-full-b", "memory").await) == Some(ErrorKind::NotSupported));
+        ensure!(kind(first.admin().revoke(to).await) == Some(ErrorKind::InvalidArgument));
+        ensure!(kind(second.admin().revoke(NodeId(9)).await) == Some(ErrorKind::NotSupported));
+        ensure!(kind(first.admin().begin_backup("a-full-b", "memory").await) == Some(ErrorKind::NotSupported));
 
         let late = bed.group_client(303, Options::default()).await?;
         late.mkdir_all(&ROOT, "/early", 0o755).await?;
         bed.groups[0].stop().await?;
         for change in [
-            first.revoke(NodeId(303)).await,
-            first.set_setting(Setting::Replication, 3).await,
-            first.set_setting(Setting::MinCopies, 3).await,
+            first.admin().revoke(NodeId(303)).await,
+            first.admin().set_setting(Setting::Replication, 3).await,
+            first.admin().set_setting(Setting::MinCopies, 3).await,
         ] {
             let error = change.err().context("a change succeeded without group 1")?;
             ensure!(error.to_string().contains("not yet in force in group 1"), "{error}");
@@ -164,8 +164,12 @@ fn keys_and_settings_reach_every_group_and_a_silent_group_is_named() {
         write(&first, "/meanwhile").await?;
         bed.groups[0].start();
         ensure!(late.mkdir_all(&ROOT, "/late", 0o755).await.is_err(), "a revoked key created a directory");
-        until("group 1 has caught up", async || Ok(second.settings().await? == first.settings().await?)).await?;
-        ensure!(second.revoked_keys().await? == [301, 302, 303].map(NodeId));
+        until(
+            "group 1 has caught up",
+            async || Ok(second.admin().settings().await? == first.admin().settings().await?),
+        )
+        .await?;
+        ensure!(second.admin().revoked_keys().await? == [301, 302, 303].map(NodeId));
         Ok(())
     });
 }
@@ -174,8 +178,8 @@ fn keys_and_settings_reach_every_group_and_a_silent_group_is_named() {
 fn a_datanode_leaves_only_when_no_group_needs_it() {
     run(async |bed| {
         let (first, second) = (bed.observer.clone(), bed.add_group(1).await?);
-        first.set_setting(Setting::MinCopies, 1).await?;
-        first.set_setting(Setting::Replication, 1).await?;
+        first.admin().set_setting(Setting::MinCopies, 1).await?;
+        first.admin().set_setting(Setting::Replication, 1).await?;
         let chunk = write_sealed(bed.group_client(301, Options::default()).await?, "/only").await?;
         let at = holders(bed, chunk).await?[0];
         let node = bed.nodes[at].id;
@@ -183,24 +187,27 @@ fn a_datanode_leaves_only_when_no_group_needs_it() {
         let machines = [bed.machines(), vec![bed.groups[0].nodes[0].ip]].concat();
         part(bed, &[bed.nodes[at].ip], &machines, true, true);
         until("the datanode is dead", async || {
-            Ok(first.status_any().await?.datanodes.iter().any(|it| it.liveness == Liveness::Dead))
+            Ok(first.admin().status_any().await?.datanodes.iter().any(|it| it.liveness == Liveness::Dead))
         })
         .await?;
         ensure!(
-            first.change_admin_state(node, AdminStateChange::Remove, true).await?.lost_files == ["/only (group 1)"]
+            first.admin().change_admin_state(node, AdminStateChange::Remove, true).await?.lost_files
+                == ["/only (group 1)"]
         );
         ensure!(
-            kind(first.change_admin_state(node, AdminStateChange::Remove, false).await) == Some(ErrorKind::NotEmpty)
+            kind(first.admin().change_admin_state(node, AdminStateChange::Remove, false).await)
+                == Some(ErrorKind::NotEmpty)
         );
 
         // Group 0 has nothing on the datanode. Group 1 first cannot copy its chunk, and then is silent.
-        first.change_admin_state(node, AdminStateChange::Decommission, false).await?;
+        first.admin().change_admin_state(node, AdminStateChange::Decommission, false).await?;
         sleep(Duration::from_secs(5)).await;
         bed.groups[0].stop().await?;
         sleep(Duration::from_secs(10)).await;
         ensure!(matches!(admin_state(&first, node).await?, AdminState::Decommissioning { .. }));
         ensure!(
-            kind(first.change_admin_state(node, AdminStateChange::Remove, false).await) == Some(ErrorKind::WouldBlock)
+            kind(first.admin().change_admin_state(node, AdminStateChange::Remove, false).await)
+                == Some(ErrorKind::WouldBlock)
         );
 
         bed.make_whole();
@@ -210,8 +217,8 @@ fn a_datanode_leaves_only_when_no_group_needs_it() {
         })
         .await?;
         bed.stop_node(at).await;
-        first.change_admin_state(node, AdminStateChange::Remove, false).await?;
-        ensure!(second.status_any().await?.removed == [node]);
+        first.admin().change_admin_state(node, AdminStateChange::Remove, false).await?;
+        ensure!(second.admin().status_any().await?.removed == [node]);
         ensure!(second.read_file(&ROOT, "/only").await? == "/only");
         Ok(())
     });
@@ -219,10 +226,10 @@ fn a_datanode_leaves_only_when_no_group_needs_it() {
 
 pub async fn leave_safe_mode(dfs: &Dfs) -> Result<()> {
     until("the datanodes have reported", async || {
-        Ok(dfs.safe_mode().await?.is_some_and(|it| it.unreported.is_empty()))
+        Ok(dfs.admin().safe_mode().await?.is_some_and(|it| it.unreported.is_empty()))
     })
     .await?;
-    Ok(dfs.leave_safe_mode().await?)
+    Ok(dfs.admin().leave_safe_mode().await?)
 }
 
 #[test]
@@ -241,7 +248,7 @@ fn each_group_is_restored_alone_and_a_second_genesis_is_refused() {
         }
         bed.restore(&before_groups).await?;
         leave_safe_mode(&bed.observer).await?;
-        ensure!(groups::others(&bed.observer).await?.len() == 1);
+        ensure!(bed.observer.other_groups().await?.len() == 1);
         let error = dfs_namenode::backup::restore(&config, &before_groups[..], true, None, None)
             .err()
             .context("another group's backup was restored")?;
@@ -251,9 +258,9 @@ fn each_group_is_restored_alone_and_a_second_genesis_is_refused() {
         bed.groups[0].start();
         bed.groups[0].form().await?;
         bed.make_whole();
-        ensure!(kind(groups::add(&bed.observer, &bed.groups[0].config).await) == Some(ErrorKind::Exists));
+        ensure!(kind(bed.observer.admin().add_metadata_group(&bed.groups[0].config).await) == Some(ErrorKind::Exists));
         sleep(RECONCILED).await;
-        ensure!(second.status_any().await?.datanodes.is_empty() && holders(bed, chunk).await?.len() == 3);
+        ensure!(second.admin().status_any().await?.datanodes.is_empty() && holders(bed, chunk).await?.len() == 3);
 
         dfs_namenode::backup::restore(&bed.groups[0].wipe().await?, &backup[..], false, None, None)?;
         bed.groups[0].start();
@@ -262,7 +269,8 @@ fn each_group_is_restored_alone_and_a_second_genesis_is_refused() {
         ensure!(later > chunk && GroupId::of_chunk(later) == GroupId::of_chunk(chunk));
         for (dfs, path) in [(&bed.observer, "/first"), (&second, "/second")] {
             ensure!(dfs.read_file(&ROOT, path).await? == path);
-            until("the group is healthy", async || Ok(dfs.fsck(InodeId::ROOT).await?.problems_total == 0)).await?;
+            until("the group is healthy", async || Ok(dfs.admin().fsck(InodeId::ROOT).await?.problems_total == 0))
+                .await?;
         }
         Ok(())
     });
@@ -277,8 +285,8 @@ fn a_group_that_fills_the_disk_leaves_the_space_for_the_buffered_writes_of_anoth
 async fn fill_the_disk() -> Result<()> {
     const BUFFERED_MIB: u64 = 150;
     let mut bed = Bed::start_on(Hardware { datanodes: 1, disks: |_| &["hdd"], raft_slowdown: 2 }, 1).await?;
-    bed.observer.set_setting(Setting::MinCopies, 1).await?;
-    bed.observer.set_setting(Setting::Replication, 1).await?;
+    bed.observer.admin().set_setting(Setting::MinCopies, 1).await?;
+    bed.observer.admin().set_setting(Setting::Replication, 1).await?;
     // This leaves about 750 MiB.
     bed.nodes[3].disks[0].crowd(2)?;
     let (second, mount, mebibyte) = (bed.add_group(1).await?, &bed.clients[0], Bytes::from(vec![7; 1 << 20]));

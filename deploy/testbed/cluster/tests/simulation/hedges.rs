@@ -34,7 +34,7 @@ impl Scene {
         let (dir, content) = (mkdir(&bed.observer, InodeId::ROOT, "dir").await?, noise(FILE_BYTES as u64));
         if let Some(scheme) = scheme {
             let coding = Some(Coding::Erasure { scheme, after_s: 0 });
-            bed.observer.set_policy(dir, Policy { coding, ..Policy::default() }).await?;
+            bed.observer.admin().set_policy(dir, Policy { coding, ..Policy::default() }).await?;
         }
         // Each writer fills its own chunk, which is sealed when its session ends.
         for path in ["/dir/file", "/dir/other"] {
@@ -79,7 +79,7 @@ impl Scene {
     async fn sent_bytes(&self) -> Result<u64> {
         // Heartbeats carry the counters.
         sleep(Duration::from_secs(4)).await;
-        let (_, activity) = self.bed.observer.activity().await.swap_remove(0);
+        let (_, activity) = self.bed.observer.admin().activity().await.swap_remove(0);
         Ok(activity?.datanodes.iter().map(|node| node.load().read_bytes).sum())
     }
 
@@ -108,7 +108,7 @@ impl Scene {
 /// The datanode with the file's first chunk, once each chunk has one replica.
 async fn only_holder(bed: &Bed) -> Result<Option<usize>> {
     let inode = bed.observer.resolve(&ROOT, "/dir/file").await?.inode;
-    let chunks = bed.observer.file_info(inode).await?.chunks;
+    let chunks = bed.observer.admin().file_info(inode).await?.chunks;
     let is_encoded = chunks.iter().all(|chunk| chunk.replicas.len() == 1);
     Ok(bed.datanodes().into_iter().find(|node| is_encoded && bed.nodes[*node].id == chunks[0].replicas[0].0))
 }

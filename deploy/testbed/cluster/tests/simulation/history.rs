@@ -29,8 +29,8 @@ const TRIMMED: Duration = Duration::from_secs(35);
 pub async fn random_trees() -> Result<()> {
     let bed = Bed::start(1).await?;
     let (dfs, mount) = (&bed.observer.clone(), bed.client(7, true, true).await?);
-    dfs.set_setting(Setting::ChangeFeedHours, 1).await?;
-    dfs.set_trash(Trash { keep_s: 20, min_age_s: 0 }).await?;
+    dfs.admin().set_setting(Setting::ChangeFeedHours, 1).await?;
+    dfs.admin().set_trash(Trash { keep_s: 20, min_age_s: 0 }).await?;
     let top = dfs.mkdir_all(&ROOT, TREE, 0o755).await?.inode;
     let (mut follower, mut dice) = (Follower::start(dfs).await?, Dice::new(1));
     let mut taken: Vec<(Snapshot, Image)> = Vec::new();

@@ -8,9 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use dfs_client::admin::{Policy, Quota, Trash};
-use dfs_client::api::history::protection::{self, FileChange, ProtectionChange};
-use dfs_client::api::junctions;
-use dfs_client::api::listing::list_keys;
+use dfs_client::api::history::protection::{FileChange, ProtectionChange};
 use dfs_client::files::replace::rename_over;
 use dfs_client::{
     Caller, Condition, Dfs, ErrorKind, InodeId, Name, NewFile, OpenMode, Options, RenameMode, SetAttr, XattrName,
@@ -50,7 +48,8 @@ fn run(scenario: impl AsyncFnOnce(&mut Bed, &Dfs, InodeId, InodeId) -> Result<()
 
 /// Adds a junction to group 1.
 pub async fn add(dfs: &Dfs, parent: InodeId, text: &str) -> Result<InodeId> {
-    Ok(junctions::add(dfs, &ROOT, parent, &name(text), GroupId::new(1).context("no group")?, 0o777, 0).await?.inode)
+    let group = GroupId::new(1).context("no group")?;
+    Ok(dfs.admin().add_junction(&ROOT, parent, &name(text), group, 0o777, 0).await?.inode)
 }
 
 fn name(text: &str) -> Name {
@@ -78,7 +77,7 @@ async fn keys(dfs: &Dfs, top: InodeId) -> dfs_client::Result<Vec<String>> {
     let (xattr, listed_mark, unlisted_mark) = (XattrName::new("user.x")?, b"a".to_vec(), b"b".to_vec());
     let listing =
         KeyListing { range: KeyRange::default(), cursor: Vec::new(), limit: 9, xattr, listed_mark, unlisted_mark };
-    let page = list_keys(dfs, &ROOT, &(dfs.getattr(&ROOT, top).await?, None), &listing).await?;
+    let page = dfs.list_object_keys(&ROOT, &(dfs.getattr(&ROOT, top).await?, None), &listing).await?;
     Ok(page.items.into_iter().map(|(key, _)| key).collect())
 }
 
@@ -107,7 +106,7 @@ fn lookups_listings_and_walks_cross_a_junction() {
             let summary = dfs.summarize(&ROOT, top, 5).await?;
             ensure!((summary.directories, summary.files) == (3, 2));
         }
-        ensure!(admin.paths_of(&[top, file.inode]).await? == [Some("/top".into()), Some(INSIDE.into())]);
+        ensure!(admin.admin().paths_of(&[top, file.inode]).await? == [Some("/top".into()), Some(INSIDE.into())]);
         ensure!(admin.statfs().await?.files > admin.space(top).await?.files);
         ensure!(admin.content_hash(&ROOT, file.inode).await? == admin.verify_content_hash(&ROOT, file.inode).await?);
         Ok(())
@@ -155,7 +154,7 @@ fn names_stay_in_their_group_and_copies_cross() {
 #[test]
 fn a_tree_with_a_junction_is_removed_whole_or_left_whole() {
     run(async |_, dfs, top, junction| {
-        dfs.set_trash(Trash { keep_s: 1000, min_age_s: 100 }).await?;
+        dfs.admin().set_trash(Trash { keep_s: 1000, min_age_s: 100 }).await?;
         let refusal = async |caller: &Caller| {
             let refusal = kind(dfs.remove_tree(caller, InodeId::ROOT, &name("top")).await);
             ensure!(paths(dfs, top).await? == TREE);
@@ -171,7 +170,7 @@ fn a_tree_with_a_junction_is_removed_whole_or_left_whole() {
         }
         for path in [INSIDE, "/top/out"] {
             let file = dfs.resolve(&ROOT, path).await?.inode;
-            let change = async |change| protection::change(dfs, &ROOT, ProtectionChange::File { file, change }).await;
+            let change = async |change| dfs.change_protection(&ROOT, ProtectionChange::File { file, change }).await;
             change(FileChange::Hold("case".into())).await?;
             ensure!(refusal(&ROOT).await? == ErrorKind::NotPermitted);
             let renamed =
@@ -190,7 +189,7 @@ fn a_tree_with_a_junction_is_removed_whole_or_left_whole() {
         dfs.remove_xattr(&ROOT, junction, &mark).await?;
         dfs.remove_tree(&USER, InodeId::ROOT, &name("top")).await?;
         ensure!(kind(dfs.resolve(&ROOT, "/top").await) == Some(ErrorKind::NotFound));
-        ensure!(junctions::list(dfs).await?.is_empty());
+        ensure!(dfs.list_junctions().await?.is_empty());
         Ok(())
     });
 }
@@ -198,7 +197,7 @@ fn a_tree_with_a_junction_is_removed_whole_or_left_whole() {
 #[test]
 fn the_trash_of_a_group_has_a_path_and_hides_what_another_user_removed() {
     run(async |_, dfs, top, junction| {
-        dfs.set_trash(Trash { keep_s: 1000, min_age_s: 0 }).await?;
+        dfs.admin().set_trash(Trash { keep_s: 1000, min_age_s: 0 }).await?;
         dfs.write_file(&USER, "/top/j/own", "secret".into()).await?;
         chmod(dfs, top, 0o700).await?;
         dfs.unlink(&ROOT, junction, &name("own")).await?;
@@ -275,16 +274,16 @@ fn a_policy_reaches_a_junction_and_a_quota_above_it_is_refused() {
             (junction, None, Some(1)),
             (top, Some(2), Some(2)),
         ] {
-            dfs.set_policy(directory, policy(set)).await?;
+            dfs.admin().set_policy(directory, policy(set)).await?;
             ensure!(dfs.effective_policy(junction).await?.policy == policy(expected));
         }
         let sources = dfs.effective_policy(junction).await?.directories.into_iter().map(|it| it.policy.replication);
         ensure!(sources.eq([None, Some(2)]));
         let quota = Quota { bytes: Some(1 << 20), files: None };
-        ensure!(dfs.set_quota(top, quota).await.is_err_and(|error| error.message.contains("junction")));
-        dfs.set_quota(junction, quota).await?;
+        ensure!(dfs.admin().set_quota(top, quota).await.is_err_and(|error| error.message.contains("junction")));
+        dfs.admin().set_quota(junction, quota).await?;
         ensure!(dfs.space(junction).await?.total_bytes == 1 << 20);
-        let quota_domains: Vec<_> = dfs.quota_domains().await?.into_iter().map(|(path, _)| path).collect();
+        let quota_domains: Vec<_> = dfs.admin().quota_domains().await?.into_iter().map(|(path, _)| path).collect();
         ensure!(quota_domains == [&b"/top"[..], b"/top/j"]);
         Ok(())
     });
@@ -295,19 +294,19 @@ fn a_junction_never_keeps_the_policy_of_its_old_place() {
     run(async |bed, dfs, top, junction| {
         let policy = |replication| Policy { replication, ..Policy::default() };
         let safe = dfs.mkdir_all(&ROOT, "/safe", 0o777).await?.inode;
-        dfs.set_policy(safe, policy(Some(3))).await?;
+        dfs.admin().set_policy(safe, policy(Some(3))).await?;
         // This client has not seen a junction.
         let other = bed.client(5, false, false).await?;
         let moved = async |from, text: &str| {
             other.rename(&ROOT, from, &name(text), safe, &name(text), RenameMode::Replace).await
         };
-        dfs.set_policy(top, policy(Some(1))).await?;
+        dfs.admin().set_policy(top, policy(Some(1))).await?;
         let empty = add(dfs, top, "empty").await?;
         dfs.rmdir(&ROOT, top, &name("empty")).await?;
-        junctions::attach(dfs, &ROOT, safe, &name("empty"), empty).await?;
+        dfs.admin().attach_junction(&ROOT, safe, &name("empty"), empty).await?;
         ensure!(dfs.effective_policy(empty).await?.policy == policy(Some(3)));
 
-        tokio::try_join!(moved(top, "j"), dfs.set_policy(safe, policy(Some(2))))?;
+        tokio::try_join!(moved(top, "j"), dfs.admin().set_policy(safe, policy(Some(2))))?;
         let has_policy = async || Ok(dfs.resolve(&ROOT, "/safe/j/d/in").await?.replication == 2);
         crate::groups::until("the file has the new policy", has_policy).await?;
         ensure!(dfs.effective_policy(junction).await?.policy == policy(Some(2)));
@@ -323,7 +322,7 @@ fn neither_a_new_client_nor_a_restore_renames_a_directory_above_a_locked_file() 
         let then = dfs.snapshot_directory(&ROOT, top, &name("s")).await?.root();
         dfs.rename(&ROOT, top, &name("above"), top, &name("k"), RenameMode::Replace).await?;
         let (file, change) = (dfs.resolve(&ROOT, "/top/k/j/d/in").await?.inode, FileChange::Hold("case".into()));
-        protection::change(dfs, &ROOT, ProtectionChange::File { file, change }).await?;
+        dfs.change_protection(&ROOT, ProtectionChange::File { file, change }).await?;
         let new = bed.client(5, false, false).await?;
         let refusals = [
             kind(restore::prepare_restore(dfs, &ROOT, then, b"/top").await),

@@ -26,7 +26,7 @@ fn bucket(bed: &Bed) -> Bucket {
 }
 
 async fn versioned(bed: &Bed) -> Result<Bucket> {
-    bed.observer.set_setting(Setting::S3ObjectLock, 1).await?;
+    bed.observer.admin().set_setting(Setting::S3ObjectLock, 1).await?;
     bed.observer.mkdir_all(&ROOT, "/top/vault", 0o755).await?;
     bucket(bed).set_versioning(true).await?;
     Ok(bucket(bed))
@@ -52,7 +52,7 @@ async fn contents(bed: &Bed) -> Result<Vec<String>> {
 fn on_two_sites(test: impl AsyncFnOnce(&Pair<'_>) -> Result<()>) {
     on_a_cluster(async |east| {
         let west = small_cluster().await?;
-        west.observer.set_setting(Setting::S3ObjectLock, 1).await?;
+        west.observer.admin().set_setting(Setting::S3ObjectLock, 1).await?;
         west.observer.mkdir_all(&ROOT, "/top", 0o755).await?;
         Box::pin(test(&Pair { source: east, target: &west, path: "/top" })).await?;
         west.stop().await

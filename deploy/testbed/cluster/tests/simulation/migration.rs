@@ -6,8 +6,6 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use dfs_client::api::junctions;
-use dfs_client::api::leader::ask_leader;
 use dfs_client::api::moved::has_moved;
 use dfs_client::{Caller, Dfs, ErrorKind, InodeId, OpenMode, SetAttr};
 use dfs_proto::msg::groups::GroupId;
@@ -78,13 +76,13 @@ fn a_killed_move_continues_and_loses_no_acknowledged_write() {
                 anyhow::Ok(())
             };
             let ((), written) = tokio::try_join!(moving, write_until(&writer, &top, &is_done))?;
-            ensure!(junctions::is_junction(dfs, dfs.resolve(&ROOT, &top).await?.inode));
+            ensure!(dfs.is_junction(dfs.resolve(&ROOT, &top).await?.inode));
             for path in written {
                 ensure!(dfs.read_file(&ROOT, &path).await? == path, "{path} differs");
             }
             ensure!(dfs.list_snapshots(&ROOT, None).await?.is_empty(), "round {round} has left snapshots");
         }
-        until("group 0 has deleted the old trees", async || Ok(dfs.status_any().await?.counts.files == 0)).await
+        until("group 0 has deleted the old trees", async || Ok(dfs.admin().status_any().await?.counts.files == 0)).await
     });
 }
 
@@ -94,9 +92,9 @@ fn the_leader_switches_only_an_unchanged_tree_and_then_refuses_its_writers() {
         bed.add_group(1).await?;
         let dfs = &bed.observer;
         let (top, group) = (mkdir(dfs, InodeId::ROOT, "tree").await?, GroupId::new(1).unwrap());
-        let copy = junctions::add(dfs, &ROOT, InodeId::ROOT, &name("copy"), group, 0o755, 0).await?.inode;
+        let copy = dfs.admin().add_junction(&ROOT, InodeId::ROOT, &name("copy"), group, 0o755, 0).await?.inode;
         let file = dfs.write_file(&ROOT, "/tree/file", "data".into()).await?.inode;
-        let ask = async |request| ask_leader(dfs, request).await.map(drop).map_err(|it| it.kind);
+        let ask = async |request| dfs.ask_leader(request).await.map(drop).map_err(|it| it.kind);
         let seal = async |label| {
             ensure!(ask(MigrationRequest::Pause(top)).await.is_ok());
             until("the file is closed", async || Ok(ask(MigrationRequest::Seal(top)).await.is_ok())).await?;

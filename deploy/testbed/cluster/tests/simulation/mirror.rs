@@ -85,7 +85,7 @@ fn a_pass_excludes_other_commands_and_discards_a_snapshot_with_a_late_client() {
 async fn start() -> Result<[Bed; 2]> {
     let beds = [small_cluster().await?, small_cluster().await?];
     for bed in &beds {
-        bed.observer.set_trash(Trash { keep_s: 20, min_age_s: 0 }).await?;
+        bed.observer.admin().set_trash(Trash { keep_s: 20, min_age_s: 0 }).await?;
         bed.observer.mkdir_all(&ROOT, TREE, 0o755).await?;
     }
     Ok(beds)
@@ -104,8 +104,8 @@ async fn random_trees() -> Result<()> {
         // A snapshot between two passes comes and goes, as those of a schedule do.
         for step in 0..30 {
             match step {
-                10 => _ = dfs.take_snapshot(&Name::new("between")?).await?,
-                20 => dfs.remove_snapshot(&Name::new("between")?).await?,
+                10 => _ = dfs.admin().take_snapshot(&Name::new("between")?).await?,
+                20 => dfs.admin().remove_snapshot(&Name::new("between")?).await?,
                 _ => change_something(dfs, &mut dice).await?,
             }
         }
@@ -361,7 +361,7 @@ async fn restored_from_backups() -> Result<()> {
         pair.complete(RUN).await?;
         beds[restored].restore(&backup).await?;
         sleep(Duration::from_secs(30)).await;
-        beds[restored].observer.leave_safe_mode().await?;
+        beds[restored].observer.admin().leave_safe_mode().await?;
 
         let pair = Pair { source: &beds[0], target: &beds[1], path: TREE };
         let before = pair.tree_of(pair.target).await?;

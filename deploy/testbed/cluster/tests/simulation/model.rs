@@ -126,12 +126,12 @@ impl World {
         }
         let rule = *Dice::apart(seed, "placement").pick(&Rule::ALL);
         info!("placement: {rule}");
-        bed.observer.set_setting(Setting::Placement, rule as u64).await?;
+        bed.observer.admin().set_setting(Setting::Placement, rule as u64).await?;
         if features.contains(&Feature::RateLimits) {
             rates::set_limit(&bed.observer).await?;
         }
         if features.contains(&Feature::Compression) {
-            bed.observer.set_setting(Setting::CompressAfter, 1).await?;
+            bed.observer.admin().set_setting(Setting::CompressAfter, 1).await?;
         }
         let user = User::start(&bed, features.contains(&Feature::Trash)).await?;
         let mut world = World {

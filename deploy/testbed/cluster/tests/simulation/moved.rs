@@ -71,7 +71,7 @@ async fn expect(file: &File, content: &Bytes, at: usize, len: usize) -> Result<(
 }
 
 async fn chunk_of(observer: &Dfs, inode: InodeId) -> Result<ChunkId> {
-    let info = observer.file_info(inode).await.map_err(|error| anyhow!("ask about the file: {error}"))?;
+    let info = observer.admin().file_info(inode).await.map_err(|error| anyhow!("ask about the file: {error}"))?;
     let first = info.chunks.first().ok_or_else(|| anyhow!("the file has no chunk"))?;
     Ok(first.chunk)
 }

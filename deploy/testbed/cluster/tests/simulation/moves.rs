@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::future::pending;
 
 use anyhow::{Result, ensure};
-use dfs_client::api::junctions;
 use dfs_client::{Caller, Dfs, InodeId, Name, SetAttr};
 use dfs_proto::msg::groups::GroupId;
 use dfs_trees::moving::Move;
@@ -38,10 +37,10 @@ async fn sizes(dfs: &Dfs, name: &Name) -> [Option<u64>; 2] {
 #[test]
 fn a_move_leaves_no_partial_copy_and_loses_no_concurrent_change() {
     run(async |bed| {
-        bed.observer.set_trash(Default::default()).await?;
+        bed.observer.admin().set_trash(Default::default()).await?;
         bed.add_group(1).await?;
         let (dfs, other, group) = (&bed.client(7, false, false).await?, &bed.observer, GroupId::new(1).unwrap());
-        let far = junctions::add(other, &ROOT, InodeId::ROOT, &Name::new("far")?, group, 0o755, 0).await?.inode;
+        let far = other.admin().add_junction(&ROOT, InodeId::ROOT, &Name::new("far")?, group, 0o755, 0).await?.inode;
         let mut duration = std::time::Duration::ZERO;
         for name in ["cold", "warm"] {
             let ((name, _), start) = (tree(dfs, name.into()).await?, Instant::now());

@@ -52,7 +52,7 @@ fn compaction_does_not_rest_on_nearly_full_disks() {
         let scattered = scatter(&mut bed, "/scattered").await?;
         let (reader, files) = open_for_reading(&bed, &file_on_each_datanode(&bed).await?).await?;
         delay_datanodes(&bed, 5);
-        bed.observer.set_balance(Balance { on: false, ..Balance::default() }).await?;
+        bed.observer.admin().set_balance(Balance { on: false, ..Balance::default() }).await?;
         // This leaves less than 128 MiB on each disk.
         bed.nodes.iter().flat_map(|node| &node.disks).try_for_each(|disk| disk.crowd(35))?;
         sleep(Duration::from_secs(5)).await;
@@ -82,8 +82,8 @@ fn balancing_waits_only_while_clients_read_and_repair_never_does() {
 /// leader has deferred a copy in each phase.
 async fn balance_and_repair(has_clients: bool) -> Result<[u64; 2]> {
     let mut bed = Bed::start_on(Hardware { datanodes: 1, disks: |_| &["hdd"], raft_slowdown: 2 }, 1).await?;
-    bed.observer.set_setting(Setting::MinCopies, 1).await?;
-    bed.observer.set_setting(Setting::Replication, 1).await?;
+    bed.observer.admin().set_setting(Setting::MinCopies, 1).await?;
+    bed.observer.admin().set_setting(Setting::Replication, 1).await?;
     sleep(Duration::from_secs(5)).await;
     let mut inodes = Vec::new();
     for number in 0..5 {
@@ -107,7 +107,7 @@ async fn balance_and_repair(has_clients: bool) -> Result<[u64; 2]> {
     let balance = async {
         for inode in &inodes {
             let is_on_first = |chunk: &ChunkInfo| chunk.replicas.iter().any(|(node, _)| *node == bed.nodes[first].id);
-            while bed.observer.file_info(*inode).await?.chunks.iter().any(is_on_first) {
+            while bed.observer.admin().file_info(*inode).await?.chunks.iter().any(is_on_first) {
                 sleep(STEP).await;
             }
         }
@@ -169,7 +169,7 @@ async fn file_on_each_datanode(bed: &Bed) -> Result<Vec<InodeId>> {
         file.sync().await?;
         file.close().await?;
         sleep(SETTLED).await;
-        files.insert(bed.observer.file_info(inode).await?.chunks[0].replicas[0].0, inode);
+        files.insert(bed.observer.admin().file_info(inode).await?.chunks[0].replicas[0].0, inode);
         if files.len() == bed.datanodes().len() {
             return Ok(files.into_values().collect());
         }
@@ -187,7 +187,7 @@ async fn compact(bed: &Bed, inode: InodeId) -> Result<()> {
     let file = bed.observer.open(&ROOT, inode, OpenMode::WRITE).await?;
     file.fallocate(&ROOT, MIB, 6 * MIB, Fallocate { zero: true, keep_size: true }).await?;
     file.close().await?;
-    while bed.observer.file_info(inode).await?.chunks.len() > 1 {
+    while bed.observer.admin().file_info(inode).await?.chunks.len() > 1 {
         sleep(STEP).await;
     }
     Ok(())
@@ -200,7 +200,7 @@ async fn replicate(bed: &Bed, inodes: &[InodeId], replicas: u8) -> Result<()> {
     }
     let is_short = |chunk: &ChunkInfo| chunk.replicas.len() < usize::from(replicas);
     for inode in inodes {
-        while bed.observer.file_info(*inode).await?.chunks.iter().any(is_short) {
+        while bed.observer.admin().file_info(*inode).await?.chunks.iter().any(is_short) {
             sleep(STEP).await;
         }
     }

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use dfs_client::api::reachability::problems;
 use dfs_client::{Caller, Dfs, InodeId};
 use dfs_proto::NodeId;
 use dfs_proto::msg::admin::{AdminState, AdminStateChange, DatanodeStatus, Liveness};
@@ -36,7 +35,7 @@ async fn until(what: &str, holds: impl AsyncFn() -> Result<bool>) -> Result<()> 
 }
 
 async fn is(admin: &Dfs, number: u64, holds: impl Fn(&DatanodeStatus) -> bool) -> Result<bool> {
-    Ok(admin.status_any().await?.datanodes.iter().any(|it| it.node == NodeId(100 + number) && holds(it)))
+    Ok(admin.admin().status_any().await?.datanodes.iter().any(|it| it.node == NodeId(100 + number) && holds(it)))
 }
 
 /// Writes a file as `dfs put` does, with a new client on machine 9.
@@ -53,7 +52,7 @@ fn a_datanode_that_joins_behind_a_firewall_is_never_live_in_any_group() {
         put(bed, "/file").await?;
         bed.fabric.admit_only_replies(ip(2, 4), &[]);
         bed.add_datanode()?;
-        bed.observer.change_admin_state(NodeId(101), AdminStateChange::Decommission, false).await?;
+        bed.observer.admin().change_admin_state(NodeId(101), AdminStateChange::Decommission, false).await?;
         for _ in 0..2 {
             for admin in &admins {
                 until("dn4 counts as dead", async || {
@@ -61,7 +60,8 @@ fn a_datanode_that_joins_behind_a_firewall_is_never_live_in_any_group() {
                     is(admin, 4, |it| it.liveness == Liveness::Dead).await
                 })
                 .await?;
-                let found: Vec<_> = problems(admin).await?.iter().map(|it| (it.addr, it.is_in_service)).collect();
+                let found: Vec<_> =
+                    admin.admin().network_problems().await?.iter().map(|it| (it.addr, it.is_in_service)).collect();
                 assert_eq!(found, [((ip(2, 4), 7100).into(), false)]);
             }
             bed.hand_over((bed.leader().await + 1) % 3).await?;
@@ -72,7 +72,7 @@ fn a_datanode_that_joins_behind_a_firewall_is_never_live_in_any_group() {
             is(&bed.observer, 1, |it| matches!(it.admin_state, AdminState::Decommissioned { .. })).await
         })
         .await?;
-        until("the warning ends", async || Ok(problems(&bed.observer).await?.is_empty())).await
+        until("the warning ends", async || Ok(bed.observer.admin().network_problems().await?.is_empty())).await
     });
 }
 
@@ -84,11 +84,12 @@ fn replicas_behind_a_new_firewall_stop_counting() {
             bed.fabric.admit_only_replies(ip(2, number), &[]);
         }
         let maintenance = AdminStateChange::Maintenance { for_ms: 1000 };
-        let is_needed = async || Ok(bed.observer.change_admin_state(NodeId(101), maintenance, true).await?.lost > 0);
+        let is_needed =
+            async || Ok(bed.observer.admin().change_admin_state(NodeId(101), maintenance, true).await?.lost > 0);
         assert!(!is_needed().await?);
         until("dn1 has the only replica", is_needed).await?;
         assert!(is(&bed.observer, 1, |it| it.liveness == Liveness::Live).await?);
-        assert!(!bed.observer.fsck(InodeId::ROOT).await?.problems.is_empty());
+        assert!(!bed.observer.admin().fsck(InodeId::ROOT).await?.problems.is_empty());
         Ok(())
     });
 }
@@ -97,7 +98,7 @@ fn replicas_behind_a_new_firewall_stop_counting() {
 fn a_replica_that_only_namenodes_can_reach_replaces_no_other() {
     with_datanodes(3, async |bed| {
         put(bed, "/file").await?;
-        bed.observer.change_admin_state(NodeId(101), AdminStateChange::Decommission, false).await?;
+        bed.observer.admin().change_admin_state(NodeId(101), AdminStateChange::Decommission, false).await?;
         bed.fabric.admit_only_replies(ip(2, 4), &[1, 2, 3].map(|number| ip(1, number)));
         bed.add_datanode()?;
         until("dn4 counts as dead", async || is(&bed.observer, 4, |it| it.liveness == Liveness::Dead).await).await?;
@@ -112,16 +113,18 @@ fn a_replica_that_only_namenodes_can_reach_replaces_no_other() {
 fn write_chains_avoid_a_broken_link_and_both_of_its_ends_stay_in_service() {
     with_datanodes(4, async |bed| {
         bed.fabric.cut(ip(2, 1), ip(2, 2));
-        until("both directions are named", async || Ok(problems(&bed.observer).await?.len() == 2)).await?;
+        until("both directions are named", async || Ok(bed.observer.admin().network_problems().await?.len() == 2))
+            .await?;
         for number in 0..10 {
             let path = format!("/{number}");
             put(bed, &path).await?;
             let inode = bed.observer.resolve(&ROOT, &path).await?.inode;
-            let replicas = bed.observer.file_info(inode).await?.chunks.remove(0).replicas;
+            let replicas = bed.observer.admin().file_info(inode).await?.chunks.remove(0).replicas;
             let ends = replicas.iter().filter(|(node, _)| node.0 <= 102).count();
             assert_eq!((replicas.len(), ends), (3, 1), "{replicas:?}");
         }
-        assert!(problems(&bed.observer).await?.iter().all(|it| it.is_in_service && it.from_nodes.len() == 1));
+        let problems = bed.observer.admin().network_problems().await?;
+        assert!(problems.iter().all(|it| it.is_in_service && it.from_nodes.len() == 1));
         Ok(())
     });
 }
@@ -132,8 +135,9 @@ fn repair_copies_from_the_source_that_its_target_can_reach() {
         put(bed, "/file").await?;
         bed.fabric.cut(ip(2, 4), ip(2, 2));
         bed.add_datanode()?;
-        until("both directions are named", async || Ok(problems(&bed.observer).await?.len() == 2)).await?;
-        bed.observer.change_admin_state(NodeId(101), AdminStateChange::Decommission, false).await?;
+        until("both directions are named", async || Ok(bed.observer.admin().network_problems().await?.len() == 2))
+            .await?;
+        bed.observer.admin().change_admin_state(NodeId(101), AdminStateChange::Decommission, false).await?;
         until("dn1 is empty", async || is(&bed.observer, 1, |it| it.replicas == 0).await).await?;
         assert!(is(&bed.observer, 4, |it| it.replicas > 0).await?);
         Ok(())
@@ -148,11 +152,11 @@ fn a_clients_report_is_shown_and_takes_no_datanode_out_of_service() {
         (1..=3).for_each(|number| bed.fabric.cut(client.ip, ip(2, number)));
         let error = client.dfs.read_file(&ROOT, "/file").await.unwrap_err();
         assert!(format!("{error:?}").contains("`dfs doctor` finds blocked UDP ports"), "{error:?}");
-        let found = problems(&bed.observer).await?;
+        let found = bed.observer.admin().network_problems().await?;
         assert_eq!(found.iter().filter(|it| it.is_in_service && it.from_clients == [client.ip]).count(), 3);
         put(bed, "/other").await?;
         bed.fabric.mend_all();
-        until("the warnings end", async || Ok(problems(&bed.observer).await?.is_empty())).await
+        until("the warnings end", async || Ok(bed.observer.admin().network_problems().await?.is_empty())).await
     });
 }
 
@@ -180,10 +184,10 @@ fn a_restricted_keys_report_causes_no_health_warning() {
         let tenant = crate::commits::teams::subtree_mount(bed, 8, top, "/tenant").await?;
         (1..=3).for_each(|number| bed.fabric.cut(ip(3, 8), ip(2, number)));
         assert!(tenant.read_file(&ROOT, "/file").await.is_err());
-        let mut found = problems(&bed.observer).await?;
+        let mut found = bed.observer.admin().network_problems().await?;
         found.retain(|it| it.from_restricted_clients == [ip(3, 8)] && it.warnings(&|id| id.to_string()).is_empty());
         assert_eq!(found.len(), 3);
-        assert!(problems(&tenant).await.is_err());
+        assert!(tenant.admin().network_problems().await.is_err());
         Ok(tenant.shutdown().await?)
     });
 }

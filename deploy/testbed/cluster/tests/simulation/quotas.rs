@@ -15,7 +15,7 @@ fn a_removal_frees_its_quota_while_a_new_leader_waits_for_a_dead_client() {
         let mut bed = Bed::start(1).await?;
         let (dfs, data) = (bed.observer.clone(), Bytes::from(vec![1; 1000]));
         let team = dfs.mkdir_all(&ROOT, "/team", 0o755).await?.inode;
-        dfs.set_quota(team, Quota { bytes: Some(1000), files: None }).await?;
+        dfs.admin().set_quota(team, Quota { bytes: Some(1000), files: None }).await?;
         dfs.write_file(&ROOT, "/team/old", data.clone()).await?;
         bed.clients[1].dfs.lock_session().await?;
         bed.nodes.iter().for_each(|node| bed.fabric.cut(bed.clients[1].ip, node.ip));

@@ -4,7 +4,6 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use dfs_client::api::rates;
 use dfs_client::{Caller, Dfs, ErrorKind, InodeId, MakeOptions, NewNode, NodeId, OpenMode, Options};
 use dfs_proto::msg::rates::{Consumer, LimitChange, Resource};
 use dfs_rpc::virtual_time::Cost;
@@ -19,7 +18,7 @@ const ROOT: Caller = Caller::ROOT;
 const USER: Caller = Caller::new(1001, 1001, Vec::new());
 
 pub async fn set(admin: &Dfs, consumer: Consumer, resource: Resource, per_s: Option<u64>) -> dfs_client::Result<()> {
-    rates::limits(admin, Some(LimitChange { consumer, per_s: [(resource, per_s)].into() })).await.map(drop)
+    admin.admin().rate_limits(Some(LimitChange { consumer, per_s: [(resource, per_s)].into() })).await.map(drop)
 }
 
 /// The calls per second of all clients together, after the first burst.

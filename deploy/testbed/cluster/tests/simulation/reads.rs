@@ -130,7 +130,7 @@ pub async fn after_changes() -> Result<()> {
     let bed = Bed::start(TWO_MOUNTS).await?;
     let (mount, other, user) = (&bed.clients[0].dfs, &bed.observer, Caller::new(5, 5, Vec::new()));
     let dir = mkdir(other, InodeId::ROOT, "dir").await?;
-    other.set_quota(dir, Quota { bytes: Some(100), files: None }).await?;
+    other.admin().set_quota(dir, Quota { bytes: Some(100), files: None }).await?;
     mount.getattr(&ROOT, dir).await?;
     let access = XattrName::new(acl::ACCESS)?;
     for changer in [other, mount] {
@@ -185,7 +185,7 @@ pub async fn after_changes() -> Result<()> {
 
 /// The queries and changes that the namenodes have served.
 pub async fn requests(bed: &Bed) -> usize {
-    let counters = bed.observer.activity().await.into_iter();
+    let counters = bed.observer.admin().activity().await.into_iter();
     counters.map(|(_, activity)| activity.expect("every namenode answers").total.requests as usize).sum()
 }
 
@@ -201,7 +201,7 @@ fn readers_of_parts_of_one_file_fetch_it_once() {
         bed.observer.write_file(&ROOT, "/large", content.concat().into()).await?;
         let sent = async || {
             sleep(Duration::from_secs(4)).await;
-            let (_, activity) = bed.observer.activity().await.swap_remove(0);
+            let (_, activity) = bed.observer.admin().activity().await.swap_remove(0);
             anyhow::Ok(activity?.datanodes.iter().map(|node| node.load().read_bytes).sum::<u64>())
         };
         for (readers, shares_handle) in [(1, false), (8, false), (8, true), (64, false), (64, true)] {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use dfs_client::admin::Setting;
 use dfs_client::api::history::blame::{Blame, Selector};
-use dfs_client::api::history::protection::{self, FileChange, ProtectionChange, RetentionEnd, RetentionMode};
+use dfs_client::api::history::protection::{FileChange, ProtectionChange, RetentionEnd, RetentionMode};
 use dfs_client::history::{ChangeAction, Snapshot};
 use dfs_client::{Caller, Dfs, ErrorKind, FileKind, InodeId, Name};
 use dfs_cluster::Dice;
@@ -71,11 +71,10 @@ pub async fn lock_under_wrong_date() -> Result<()> {
     let dfs = &bed.observer.clone();
     let snapshot = dfs.snapshot_directory(&ROOT, InodeId::ROOT, &Name::new("locked")?).await?;
     let (end, mode, begun) = (RetentionEnd::AfterSeconds(PERIOD_S), Some(RetentionMode::Compliance), Instant::now());
-    protection::change(dfs, &ROOT, ProtectionChange::Lock { snapshot: (InodeId::ROOT, snapshot.id), end, mode })
-        .await?;
+    dfs.change_protection(&ROOT, ProtectionChange::Lock { snapshot: (InodeId::ROOT, snapshot.id), end, mode }).await?;
     dfs.write_file(&ROOT, "/file", content(1)).await?;
     let (file, change) = (dfs.resolve(&ROOT, "/file").await?.inode, FileChange::Lock(RetentionMode::Compliance, end));
-    protection::change(dfs, &ROOT, ProtectionChange::File { file, change }).await?;
+    dfs.change_protection(&ROOT, ProtectionChange::File { file, change }).await?;
     set_virtual_clock_offset(9 * 86_400);
     for _ in 0..2 {
         sleep(Duration::from_secs(12)).await;
@@ -100,7 +99,7 @@ pub async fn random_undos() -> Result<()> {
     let bed = Bed::start(1).await?;
     let (dfs, faulty, other) =
         (&bed.observer.clone(), bed.client(7, true, true).await?, bed.client(8, false, false).await?);
-    dfs.set_setting(Setting::ChangeFeedHours, 1).await?;
+    dfs.admin().set_setting(Setting::ChangeFeedHours, 1).await?;
     dfs.mkdir_all(&ROOT, TREE, 0o755).await?;
     let (mut dice, mut conflicts, mut reverted) = (Dice::new(1), 0, 0);
     for round in 0..std::env::var("DFS_HISTORY_ROUNDS").map_or(Ok(18), |text| text.parse::<u32>())? {

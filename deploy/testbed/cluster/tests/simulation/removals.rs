@@ -24,7 +24,7 @@ fn message(path: &str, rest: &[u8]) -> Vec<u8> {
 fn the_trash_keeps_what_hadoop_overwrites() {
     on_a_cluster(async |bed| {
         let (dfs, gateway) = (&bed.observer, DirectGateway::new(bed.client(10, false, false).await?));
-        dfs.set_trash(Trash { keep_s: 1000, min_age_s: 0 }).await?;
+        dfs.admin().set_trash(Trash { keep_s: 1000, min_age_s: 0 }).await?;
         dfs.write_file(&ROOT, "/new", "new".into()).await?;
         // The destination and `overwriteDest`.
         let rename = message("/new", b"\x12\x02/f\x18\x01");
@@ -77,23 +77,15 @@ fn no_client_removes_a_snapshottable_directory_that_has_snapshots() {
 fn a_restored_directory_gets_its_schedule_and_from_an_administrator_its_keys() {
     on_a_cluster(async |bed| {
         let (dfs, client, path) = (&bed.observer, bed.client(10, false, false).await?, "/teams/one");
-        dfs.set_trash(Trash { keep_s: 1000, min_age_s: 0 }).await?;
+        dfs.admin().set_trash(Trash { keep_s: 1000, min_age_s: 0 }).await?;
         dfs.mkdir_all(&ROOT, path, 0o755).await?;
         dfs.write_file(&ROOT, "/teams/one/file", "data".into()).await?;
         let (first, retention) = (dfs.resolve(&ROOT, path).await?.inode, Retention { hourly: 0, daily: 0, weekly: 3 });
         dfs.set_schedule(&ROOT, first, retention).await?;
         let (id, scope) = (NodeId(RESTRICTED_IDS.start), Scope { subtree: Some(first), ..Scope::default() });
         let (name, subtree_path) = ("one".into(), path.into());
-        dfs.register_key(KeyInfo {
-            id,
-            name,
-            role: Role::Client,
-            scope,
-            subtree_path,
-            expires: None,
-            temporary: false,
-        })
-        .await?;
+        let key = KeyInfo { id, name, role: Role::Client, scope, subtree_path, expires: None, temporary: false };
+        dfs.admin().register_key(key).await?;
         let old = snapshot(dfs, "/teams", "old").await?;
         for (number, (skip_trash, is_admin)) in (20..).zip([(true, true), (false, true), (true, false), (true, true)]) {
             dfs.remove_tree_with(&ROOT, old.directory, &Name::new("one")?, RemoveOptions { skip_trash, wait: true })

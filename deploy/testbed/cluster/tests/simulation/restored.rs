@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use dfs_client::api::file::content_tag;
 use dfs_client::{Caller, Dfs, ErrorKind, Name, OpenMode};
 use tokio::time::sleep;
 
@@ -27,13 +26,13 @@ pub async fn under_a_mount() -> Result<()> {
     }
     let open = mount.open_file(&ROOT, "/open", OpenMode::READ).await?;
     ensure!(open.read(0, 100).await? == "undone");
-    let tag = content_tag(&mount.open_file(&ROOT, "/rewritten", OpenMode::READ).await?);
-    bed.observer.take_snapshot(&Name::new("lost")?).await?;
+    let tag = mount.open_file(&ROOT, "/rewritten", OpenMode::READ).await?.content_tag();
+    bed.observer.admin().take_snapshot(&Name::new("lost")?).await?;
     let lost = mount.open_file(&ROOT, "/.snapshots/lost/rewritten", OpenMode::READ).await?;
 
     bed.restore(&backup).await?;
     sleep(RECONNECT).await;
-    bed.observer.leave_safe_mode().await?;
+    bed.observer.admin().leave_safe_mode().await?;
     // This gives the file the version and the size that the mount has cached.
     overwrite(&bed.observer, "/rewritten", "second").await?;
 
@@ -43,14 +42,14 @@ pub async fn under_a_mount() -> Result<()> {
     ensure!(open.read(0, 100).await? == "old");
     let rewritten = mount.open_file(&ROOT, "/rewritten", OpenMode::READ).await?;
     ensure!(rewritten.read(0, 100).await? == "second");
-    ensure!(content_tag(&rewritten) != tag, "the kernel would keep its pages");
+    ensure!(rewritten.content_tag() != tag, "the kernel would keep its pages");
     overwrite(&mount, "/closed", "O").await?;
     for dfs in [&mount, &bed.observer] {
         ensure!(dfs.read_file(&ROOT, "/closed").await? == "Old");
     }
 
     // The next snapshot has the inode numbers of the lost one, as it would after a million snapshots.
-    bed.observer.take_snapshot(&Name::new("later")?).await?;
+    bed.observer.admin().take_snapshot(&Name::new("later")?).await?;
     let later = "/.snapshots/later/rewritten";
     ensure!(bed.observer.resolve(&ROOT, later).await?.inode == lost.inode());
     let read = lost.read(0, 100).await.map_err(|error| error.kind);

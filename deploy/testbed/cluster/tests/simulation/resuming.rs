@@ -42,7 +42,7 @@ fn a_restarted_follower_installs_the_files_that_it_received_before() {
             for _ in 0..20 {
                 make(&bed.observer, &[(); 15].map(|()| format!("{:016x}", dice.throw())).concat()).await?;
             }
-            bed.observer.purge_log().await?;
+            bed.observer.admin().purge_log().await?;
         }
         let (machine, dir) = (bed.nodes[follower].ip, bed.keys_directory().join(&bed.nodes[follower].name));
         let kept = || -> Vec<PathBuf> {
@@ -76,7 +76,7 @@ async fn download(dfs: &Dfs, mut writer: Writer<impl Write>, from: BackupCursor)
     let mut next = Some(from);
     while let Some(from) = next {
         let page;
-        (page, next) = dfs.backup_page("backup", &from).await?;
+        (page, next) = dfs.admin().backup_page("backup", &from).await?;
         writer.page(&page)?;
     }
     Ok(writer.finish()?.flush()?)
@@ -86,7 +86,7 @@ async fn download(dfs: &Dfs, mut writer: Writer<impl Write>, from: BackupCursor)
 fn a_backup_continues_from_a_torn_file_under_each_new_leader() {
     run(async |bed| {
         let (dfs, mut file) = (bed.observer.clone(), tempfile::tempfile()?);
-        let manifest = dfs.begin_backup("backup", "memory").await?;
+        let manifest = dfs.admin().begin_backup("backup", "memory").await?;
         download(&dfs, Writer::new(&file, &manifest, STATE_VERSION)?, BackupCursor::default()).await?;
         let first = bed.leader().await;
         bed.stop_node(first).await;
@@ -102,8 +102,8 @@ fn a_backup_continues_from_a_torn_file_under_each_new_leader() {
             file.rewind()?;
             ensure!(backup::verify(&file)? == manifest);
         }
-        dfs.finish_backup("backup").await?;
-        ensure!(dfs.backups().await?.list[0].complete);
+        dfs.admin().finish_backup("backup").await?;
+        ensure!(dfs.admin().backups().await?.list[0].complete);
         Ok(())
     });
 }
@@ -117,7 +117,7 @@ fn a_check_keeps_its_findings_and_repeats_no_step_across_elections() {
         for at in bed.datanodes() {
             bed.stop_node(at).await;
         }
-        until("the file is missing", async || Ok(dfs.fsck(InodeId::ROOT).await?.chunks.missing == 1)).await?;
+        until("the file is missing", async || Ok(dfs.admin().fsck(InodeId::ROOT).await?.chunks.missing == 1)).await?;
         let (mut check, mut requests) = (Check::default(), 1);
         while check.advance(&dfs, 0).await? {
             requests += 1;
@@ -126,7 +126,7 @@ fn a_check_keeps_its_findings_and_repeats_no_step_across_elections() {
                 bed.hand_over((bed.leader().await + 1) % 3).await?;
             }
         }
-        let whole = dfs.fsck(InodeId::ROOT).await?;
+        let whole = dfs.admin().fsck(InodeId::ROOT).await?;
         ensure!(requests == check.steps && requests > 10 && whole.problems_total > 0);
         ensure!(serde_json::json!(check.report) == serde_json::json!(whole), "{:?} is not {whole:?}", check.report);
         Ok(())

@@ -28,7 +28,7 @@ pub async fn by_merging() -> Result<()> {
         content.extend_from_slice(line.as_bytes());
         log.append(line.into()).await?;
         sleep(IDLE).await;
-        most_chunks = most_chunks.max(bed.observer.file_info(log.inode()).await?.chunks.len());
+        most_chunks = most_chunks.max(bed.observer.admin().file_info(log.inode()).await?.chunks.len());
     }
     ensure!(most_chunks >= 31, "the log never had more than {most_chunks} chunks");
     wait_for(&bed, log.inode(), |info| info.chunks.len() <= 5 && info.extents.len() <= 5).await?;
@@ -53,7 +53,7 @@ pub async fn by_defragmenting() -> Result<()> {
     let before = file.attr();
     file.close().await?;
     sleep(3 * IDLE).await;
-    let extents = bed.observer.file_info(inode).await?.extents.len();
+    let extents = bed.observer.admin().file_info(inode).await?.extents.len();
     ensure!(extents > 300, "a file that no client has read has only {extents} extents");
 
     let stale = reader.open(&ROOT, inode, OpenMode::READ).await?;
@@ -89,7 +89,7 @@ async fn expect(dfs: &Dfs, inode: InodeId, content: &[u8]) -> Result<()> {
 async fn wait_for(bed: &Bed, inode: InodeId, is_done: impl Fn(&FileInfo) -> bool) -> Result<()> {
     let end = Instant::now() + SOON;
     loop {
-        let info = bed.observer.file_info(inode).await?;
+        let info = bed.observer.admin().file_info(inode).await?;
         if is_done(&info) {
             return Ok(());
         }
@@ -99,7 +99,7 @@ async fn wait_for(bed: &Bed, inode: InodeId, is_done: impl Fn(&FileInfo) -> bool
 }
 
 async fn finish(bed: Bed) -> Result<()> {
-    let report = bed.observer.fsck(InodeId::ROOT).await?;
+    let report = bed.observer.admin().fsck(InodeId::ROOT).await?;
     ensure!(report.problems.is_empty(), "fsck reports {:?}", report.problems);
     bed.stop().await
 }

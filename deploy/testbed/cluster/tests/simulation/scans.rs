@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use dfs_client::api::tokens;
 use dfs_client::{Caller, ErrorKind, InodeId, OpenMode, RenameMode};
 use dfs_cluster::Dice;
 use dfs_proto::SetAttr;
@@ -51,7 +50,7 @@ async fn scan_and_change() -> Result<()> {
     }
     Dice::new(1).shuffle(&mut files);
     let mount = bed.client(4, true, false).await?;
-    tokens::start(&mount, Arc::new(NoKernel));
+    mount.use_tokens(Arc::new(NoKernel));
     // The streams for invalidations and tokens open meanwhile.
     mount.getattr(&ROOT, dir).await?;
     sleep(Duration::from_secs(3)).await;

@@ -67,7 +67,7 @@ fn a_request_that_times_out_names_the_client_that_holds_the_delegation() {
         let (id, scope) = (NodeId(RESTRICTED_IDS.start), Scope { read_only: true, ..Scope::default() });
         let (name, subtree_path) = ("reader".into(), Default::default());
         let key = KeyInfo { id, name, role: Role::Client, scope, subtree_path, expires: None, temporary: false };
-        bed.observer.register_key(key).await?;
+        bed.observer.admin().register_key(key).await?;
         // All three requests end within the mount's lease.
         let impatient = || Options { op_deadline: Duration::from_secs(6), ..Options::default() };
         let (other, restricted) =

@@ -13,8 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bytes::Bytes;
-use dfs_client::api::locks::{lock_in_turn, sync_changes};
-use dfs_client::api::tokens::{self, KernelFiles, Use};
+use dfs_client::api::tokens::{KernelFiles, Use};
 use dfs_client::{
     Caller, Chance, Dfs, ErrorKind, File, InodeId, LockClaim, LockMode, LockOwner, LockRange, LockSpace, OpenMode,
     Options, RenameMode,
@@ -53,9 +52,9 @@ impl KernelFiles for NoKernel {
 pub async fn mount(bed: &Bed, machine: u64) -> Result<Dfs> {
     let options = Options { cache_metadata: true, write_behind: true, sync_on_close: true, ..Options::default() };
     let dfs = bed.client_with(machine, 200 + machine, options).await?;
-    dfs_client::api::history::declare_mount(&dfs, true);
+    dfs.declare_mount(true);
     dfs.ready().await?;
-    tokens::start(&dfs, Arc::new(NoKernel));
+    dfs.use_tokens(Arc::new(NoKernel));
     Ok(dfs)
 }
 
@@ -112,7 +111,7 @@ impl Team {
 
     async fn content(&self) -> Result<Bytes> {
         let (dfs, file) = &self.members[0];
-        let _pinned = tokens::pin(dfs, file.inode(), Use::READ_ALL).await?;
+        let _pinned = dfs.pin_token(file.inode(), Use::READ_ALL).await?;
         Ok(file.read(0, 4 << 20).await?)
     }
 
@@ -143,7 +142,7 @@ fn contended_appends_need_one_commit_per_fifty() {
     with_two_and_eight_mounts(async |team| {
         let append = async |dfs: &Dfs, file: &File, call| {
             for record in call * PER_TICK..(call + 1) * PER_TICK {
-                let _pinned = tokens::pin(dfs, file.inode(), Use::Append).await?;
+                let _pinned = dfs.pin_token(file.inode(), Use::Append).await?;
                 file.append_buffered(u64::to_le_bytes(record).to_vec().into()).await?;
             }
             Ok(())
@@ -170,19 +169,19 @@ async fn increment_under_lock(dfs: &Dfs, file: &File) -> Result<()> {
         if chance == Chance::NotYet {
             continue;
         }
-        match lock_in_turn(dfs, session, inode, claim, chance).await {
+        match dfs.lock_in_turn(session, inode, claim, chance).await {
             Err(error) if error.kind == ErrorKind::WouldBlock => {}
             Ok(true) if chance == Chance::Now => break dfs.stop_waiting(session, inode, claim),
             locked => break locked.map(drop)?,
         }
     }
-    let pinned = tokens::pin(dfs, inode, Use::Read(0, 8)).await?;
+    let pinned = dfs.pin_token(inode, Use::Read(0, 8)).await?;
     let next = counter(&file.read(0, 8).await?) + 1;
     drop(pinned);
-    let pinned = tokens::pin(dfs, inode, Use::Write(0, 8)).await?;
+    let pinned = dfs.pin_token(inode, Use::Write(0, 8)).await?;
     file.write(0, next.to_le_bytes().to_vec().into()).await?;
     drop(pinned);
-    sync_changes(dfs, |_| true).await?;
+    dfs.sync_changes(|_| true).await?;
     Ok(dfs.unlock(session, inode, owner, claim.range).await?)
 }
 
@@ -308,14 +307,14 @@ fn a_new_leader_waits_for_the_writes_of_a_mount_that_is_cut_off() {
         let (writer, reader) = (mount(&bed, 8).await?, mount(&bed, 9).await?);
         sleep(Duration::from_secs(1)).await;
         let file = open_or_create(&writer, InodeId::ROOT, "file", OpenMode::WRITE).await?;
-        let pinned = tokens::pin(&writer, file.inode(), Use::WRITE_ALL).await?;
+        let pinned = writer.pin_token(file.inode(), Use::WRITE_ALL).await?;
         file.write(0, "buffered".into()).await?;
         drop(pinned);
         crate::faults::part(&bed, &[crate::bed::ip(3, 8)], &bed.machines(), true, true);
         bed.stop_node(bed.leader().await).await;
         let read = async {
             let open = reader.open(&ROOT, file.inode(), OpenMode::READ).await?;
-            let _pinned = tokens::pin(&reader, file.inode(), Use::READ_ALL).await?;
+            let _pinned = reader.pin_token(file.inode(), Use::READ_ALL).await?;
             open.read(0, 100).await
         };
         let mend = async {

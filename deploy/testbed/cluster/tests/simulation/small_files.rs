@@ -44,7 +44,7 @@ async fn expect(dfs: &Dfs, dir: InodeId, files: &[(String, Bytes)]) -> Result<()
 async fn sent_bytes(bed: &Bed) -> Result<u64> {
     // Heartbeats carry the counters.
     sleep(Duration::from_secs(4)).await;
-    let (_, activity) = bed.observer.activity().await.swap_remove(0);
+    let (_, activity) = bed.observer.admin().activity().await.swap_remove(0);
     Ok(activity?.datanodes.iter().map(|node| node.load().read_bytes).sum())
 }
 

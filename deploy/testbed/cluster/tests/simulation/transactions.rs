@@ -7,8 +7,6 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use dfs_client::api::junctions;
-use dfs_client::api::leader::ask_leader;
 use dfs_client::{Caller, Dfs, ErrorKind, InodeId, OpenMode};
 use dfs_proto::SnapshotId;
 use dfs_proto::msg::admin::ProblemKind;
@@ -30,7 +28,7 @@ const ROOT: Caller = Caller::ROOT;
 
 async fn add(dfs: &Dfs, text: &str, group: u64) -> Result<InodeId> {
     let group = GroupId::new(group).context("no such group")?;
-    Ok(junctions::add(dfs, &ROOT, InodeId::ROOT, &name(text), group, 0o755, 0).await?.inode)
+    Ok(dfs.admin().add_junction(&ROOT, InodeId::ROOT, &name(text), group, 0o755, 0).await?.inode)
 }
 
 /// Returns a directory in each group, `/0` first.
@@ -45,7 +43,7 @@ async fn spread(bed: &mut Bed, groups: u64, namenodes: u64) -> Result<Vec<InodeI
 
 async fn begin_backup(dfs: &Dfs, text: &str, groups: usize) -> Result<Vec<BackupManifest>> {
     let request = JunctionRequest::BeginBackup { name: text.into(), locations: vec!["memory".into(); groups] };
-    match ask_leader(dfs, request).await? {
+    match dfs.ask_leader(request).await? {
         JunctionReply::Begun(manifests) => Ok(manifests),
         other => bail!("{other:?}"),
     }
@@ -56,10 +54,10 @@ async fn begin_backup(dfs: &Dfs, text: &str, groups: usize) -> Result<Vec<Backup
 async fn require_agreement(bed: &Bed, witness: InodeId) -> Result<()> {
     let (first, second) = (bed.admin(0), bed.admin(1));
     until("the groups agree", async || {
-        let reply = ask_leader(second, JunctionRequest::Targets { from: JunctionId(0) }).await?;
+        let reply = second.ask_leader(JunctionRequest::Targets { from: JunctionId(0) }).await?;
         let JunctionReply::Targets { mut list, .. } = reply else { bail!("{reply:?}") };
         list.retain(|target| !matches!(target.state, TargetState::Removed(_)));
-        let mut stubs: Vec<_> = junctions::list(first).await?.iter().map(|it| (it.target, TargetState::Open)).collect();
+        let mut stubs: Vec<_> = first.list_junctions().await?.iter().map(|it| (it.target, TargetState::Open)).collect();
         stubs.retain(|(target, _)| GroupId::of_inode(*target) == GroupId::of_inode(witness));
         stubs.sort_by_key(|(target, _)| *target);
         ensure!(list.iter().map(|target| (target.id.target(), target.state)).eq(stubs), "{list:?}");
@@ -72,7 +70,7 @@ async fn require_agreement(bed: &Bed, witness: InodeId) -> Result<()> {
     })
     .await?;
     for dfs in [first, second] {
-        let report = dfs.fsck(InodeId::ROOT).await?;
+        let report = dfs.admin().fsck(InodeId::ROOT).await?;
         ensure!(report.problems.iter().all(|problem| problem.kind != ProblemKind::Inconsistent), "{report:?}");
     }
     Ok(())
@@ -150,7 +148,7 @@ fn a_junction_is_added_and_removed_although_either_leader_stops_after_any_step()
     };
     interrupt_each_step([4, 4], create, async |[dfs, _]| {
         dfs.rmdir(&ROOT, InodeId::ROOT, &name("new")).await?;
-        ensure!(junctions::list(dfs).await?.len() == 1);
+        ensure!(dfs.list_junctions().await?.len() == 1);
         Ok(())
     });
 }
@@ -158,10 +156,10 @@ fn a_junction_is_added_and_removed_although_either_leader_stops_after_any_step()
 #[test]
 fn a_snapshot_is_taken_and_removed_although_either_leader_stops_after_any_step() {
     let create = async |[dfs, _]: &[Dfs; 2]| {
-        dfs.take_snapshot(&name("s")).await?;
+        dfs.admin().take_snapshot(&name("s")).await?;
         Ok(dfs.resolve(&ROOT, "/.snapshots/s/1").await.map(drop)?)
     };
-    interrupt_each_step([7, 1], create, async |[dfs, _]| Ok(dfs.remove_snapshot(&name("s")).await?));
+    interrupt_each_step([7, 1], create, async |[dfs, _]| Ok(dfs.admin().remove_snapshot(&name("s")).await?));
 }
 
 #[test]
@@ -172,8 +170,9 @@ fn a_backup_begins_although_either_leader_stops_after_any_step() {
         }
         Ok(())
     };
-    let remove =
-        async |admins: &[Dfs; 2]| Ok(try_join_all(admins.iter().map(|dfs| dfs.remove_backup("b"))).await.map(drop)?);
+    let remove = async |admins: &[Dfs; 2]| {
+        Ok(try_join_all(admins.iter().map(|dfs| dfs.admin().remove_backup("b"))).await.map(drop)?)
+    };
     interrupt_each_step([5, 0], create, remove);
 }
 
@@ -244,7 +243,7 @@ fn a_snapshot_of_three_groups_shows_one_instant() {
             while_counting(bed, (&directories, appends), async {
                 let mut last = 0;
                 for text in ["a", "b", "c", "d"] {
-                    ensure!(bed.observer.take_snapshot(&name(text)).await? == 0, "the mount was late");
+                    ensure!(bed.observer.admin().take_snapshot(&name(text)).await? == 0, "the mount was late");
                     let counter = counter_at(&bed.observer, &format!("/.snapshots/{text}")).await?;
                     ensure!(counter > std::mem::replace(&mut last, counter), "the writer has stalled");
                 }
@@ -259,7 +258,7 @@ fn a_snapshot_of_three_groups_shows_one_instant() {
 fn the_backups_of_three_groups_restore_one_instant() {
     run(async |bed| {
         let directories = spread(bed, 3, 1).await?;
-        bed.observer.take_snapshot(&name("empty")).await?;
+        bed.observer.admin().take_snapshot(&name("empty")).await?;
         delay_steps_of_group_2(bed);
         let manifests = while_counting(bed, (&directories, true), begin_backup(&bed.observer, "b", 3)).await?;
         let backups = try_join_all((0..3).map(|group| download_begun(bed.admin(group), &manifests[group]))).await?;
@@ -282,7 +281,7 @@ fn a_silent_group_fails_only_the_snapshots_and_schedules_above_its_junctions() {
     run(async |bed| {
         let (directories, dfs) = (spread(bed, 2, 1).await?, bed.observer.clone());
         bed.groups[0].stop().await?;
-        let error = dfs.take_snapshot(&name("s")).await.err().context("the snapshot lacks a group")?;
+        let error = dfs.admin().take_snapshot(&name("s")).await.err().context("the snapshot lacks a group")?;
         ensure!(error.kind == ErrorKind::WouldBlock && error.to_string().contains("group 1"), "{error}");
         for directory in [InodeId::ROOT, directories[0]] {
             dfs.set_schedule(&ROOT, directory, Retention { weekly: 2, ..Retention::default() }).await?;
@@ -297,7 +296,8 @@ fn a_silent_group_fails_only_the_snapshots_and_schedules_above_its_junctions() {
 }
 
 async fn log_length(dfs: &Dfs) -> Result<u64> {
-    dfs.status_any().await?.namenodes.iter().map(|node| node.last_log_index).max().context("no namenode answers")
+    let status = dfs.admin().status_any().await?;
+    status.namenodes.iter().map(|node| node.last_log_index).max().context("no namenode answers")
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use dfs_client::api::owners::{self, Owner, OwnerChange, OwnerReport, OwnerUsage, Subject};
+use dfs_client::api::owners::{Owner, OwnerChange, OwnerReport, OwnerUsage, Subject};
 use dfs_proto::ErrorKind;
 use dfs_proto::msg::policy::{ALLOWANCE_MS, Quota};
 use serde_json::{Value, json};
@@ -45,13 +45,13 @@ impl Whose {
 
 pub async fn change(context: &Context, remote: &Remote, path: &DfsPath, change: OwnerChange, no_wait: bool) -> Result {
     let (inode, _) = quota_domains::directory(remote, path).await?;
-    owners::change(&remote.dfs, inode, change).await.map_err(|error| Failure::from(error).at(path))?;
+    remote.dfs.admin().change_owner_limits(inode, change).await.map_err(|error| Failure::from(error).at(path))?;
     if matches!(change, OwnerChange::Set(..) | OwnerChange::Clear(_)) && !no_wait {
         // Until then, clients may use allowances from before the change.
         tokio::time::sleep(Duration::from_millis(ALLOWANCE_MS)).await;
     }
     quota_domains::await_tree(context, remote, inode, no_wait).await?;
-    let report = owners::report(&remote.dfs, &remote.caller, inode).await?;
+    let report = remote.dfs.owner_report(&remote.caller, inode).await?;
     let Some(mut report) = report.filter(|report| report.directory == inode) else {
         return match context.out.json {
             true => context.out.object(json!({"owners": []})),
@@ -65,7 +65,7 @@ pub async fn change(context: &Context, remote: &Remote, path: &DfsPath, change: 
 }
 
 pub async fn report(context: &Context, remote: &Remote, path: &DfsPath) -> Result {
-    match owners::report(&remote.dfs, &remote.caller, remote.stat(path).await?.inode).await? {
+    match remote.dfs.owner_report(&remote.caller, remote.stat(path).await?.inode).await? {
         Some(report) => print(context, report),
         None => Err(Failure::of(ErrorKind::InvalidArgument, "no directory at or above this path counts by owner")
             .at(path)

@@ -25,7 +25,7 @@ pub struct Stripes {
 impl Stripes {
     pub async fn ask(dfs: &Dfs, inode: InodeId, info: &FileInfo) -> Result<Stripes> {
         let sealed: Vec<ChunkId> = info.chunks.iter().filter(|chunk| chunk.sealed).map(|chunk| chunk.chunk).collect();
-        let all = dfs.stripes_of(inode, &sealed).await?;
+        let all = dfs.admin().stripes_of(inode, &sealed).await?;
         let mut by_member = BTreeMap::new();
         for (at, stripe) in all.iter().enumerate() {
             by_member.extend(stripe.members.iter().map(|member| (member.chunk, at)));

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dfs_client::api::history::protection::{
-    self, Protection, ProtectionChange, RetentionEnd, RetentionMode, SnapshotRef,
-};
+use dfs_client::api::history::protection::{Protection, ProtectionChange, RetentionEnd, RetentionMode, SnapshotRef};
 use dfs_client::history::Snapshot;
 use dfs_proto::{ErrorKind, Name, Timestamp};
 use serde_json::{Value, json};
@@ -156,7 +154,7 @@ impl Targets {
 
 async fn apply(context: &Context, remote: &Remote, changes: Vec<(ProtectionChange, Snapshot)>) -> Result {
     for (change, snapshot) in &changes {
-        let changed = protection::change(&remote.dfs, &caller_for(remote, snapshot.directory), change.clone()).await;
+        let changed = remote.dfs.change_protection(&caller_for(remote, snapshot.directory), change.clone()).await;
         changed.map_err(|error| Failure::from(error).at(&snapshot.name))?;
     }
     let all = of(remote, changes.iter().map(|(_, snapshot)| snapshot)).await?;
@@ -180,7 +178,7 @@ pub async fn of(
     all: impl IntoIterator<Item = &Snapshot>,
 ) -> Result<BTreeMap<SnapshotRef, Protection>> {
     let listed = all.into_iter().map(|it| (it.directory, it.id)).collect();
-    Ok(protection::of_listed(&remote.dfs, &remote.caller, listed).await?)
+    Ok(remote.dfs.snapshot_protections(&remote.caller, listed).await?)
 }
 
 pub fn put_fields(object: &mut Value, protection: Option<&Protection>) {

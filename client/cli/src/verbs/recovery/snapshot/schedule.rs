@@ -1,7 +1,6 @@
 use std::collections::BTreeMap;
 
-use dfs_client::api::groups::handle_at;
-use dfs_client::api::history::protection::{self, ProtectionChange, ScheduleLock};
+use dfs_client::api::history::protection::{ProtectionChange, ScheduleLock};
 use dfs_client::history::{Retention, Schedule};
 use dfs_proto::InodeId;
 use serde_json::json;
@@ -45,10 +44,10 @@ pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
         return Err(Failure::usage("--mode needs --lock-for"));
     }
     let Some(path) = &args.directory else {
-        return print(context, &dfs.schedules(caller).await?, &protection::of_schedules(dfs, caller).await?);
+        return print(context, &dfs.schedules(caller).await?, &dfs.schedule_locks(caller).await?);
     };
     let directory = remote.stat(path).await?.inode;
-    let dfs = &handle_at(dfs, directory).await?;
+    let dfs = &dfs.group_handle_at(directory).await?;
     let mut schedules = dfs.schedules(caller).await?;
     if args.off || args.lock_for.is_some() || args.hourly.or(args.daily).or(args.weekly).is_some() {
         // A count that is left out stays, so that changing one does not expire the snapshots of the others.
@@ -58,10 +57,10 @@ pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
         let retention = Retention { hourly, daily, weekly: args.weekly.unwrap_or(weekly) };
         match args.lock_for.as_ref().map(|period| context.out.checked(period)) {
             Some(period) => {
-                let present = protection::of_schedules(dfs, caller).await?.get(&directory).map(|lock| lock.mode);
+                let present = dfs.schedule_locks(caller).await?.get(&directory).map(|lock| lock.mode);
                 let mode = (!period.is_zero()).then(|| args.mode.confirmed(present)).transpose()?;
                 let lock = mode.map(|mode| ScheduleLock { period_s: period.as_secs(), mode });
-                protection::change(dfs, caller, ProtectionChange::Schedule { directory, retention, lock }).await?;
+                dfs.change_protection(caller, ProtectionChange::Schedule { directory, retention, lock }).await?;
             }
             None => dfs.set_schedule(caller, directory, retention).await?,
         }
@@ -74,7 +73,7 @@ pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
     if let Some(schedule) = schedules.first_mut().filter(|_| dfs.group_id() != remote.dfs.group_id()) {
         schedule.path = super::find::below(&remote.real(path, true).await?, b"");
     }
-    print(context, &schedules, &protection::of_schedules(dfs, caller).await?)
+    print(context, &schedules, &dfs.schedule_locks(caller).await?)
 }
 
 fn print(context: &Context, schedules: &[Schedule], locks: &BTreeMap<InodeId, ScheduleLock>) -> Result {

@@ -3,8 +3,6 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use dfs_client::api::junctions::is_junction;
-use dfs_client::api::moved::find_copies;
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::msg::migration::MovedDirectory;
@@ -85,7 +83,7 @@ pub fn name(text: &str) -> Result<Name> {
 /// The entries of the trash that the caller may see, each with its bin.
 pub async fn entries(remote: &Remote) -> Result<Vec<(InodeId, DirEntry)>> {
     if remote.dfs.scope().await?.subtree.is_some() {
-        return Ok(dfs_client::api::history::subtree_trash(&remote.dfs, &remote.caller).await?);
+        return Ok(remote.dfs.subtree_trash(&remote.caller).await?);
     }
     Ok([restricted_entries(remote).await?, entries_of_bins(remote).await?].concat())
 }
@@ -106,7 +104,7 @@ pub async fn restricted_entries(remote: &Remote) -> Result<Vec<(InodeId, DirEntr
     if remote.caller.uid == 0 {
         return Ok(Vec::new());
     }
-    match dfs_client::api::history::subtree_trash(&remote.dfs, &remote.caller).await {
+    match remote.dfs.subtree_trash(&remote.caller).await {
         // The leader is still indexing names after an upgrade.
         Err(error) if error.kind == ErrorKind::NotSupported => Ok(Vec::new()),
         entries => Ok(entries?),
@@ -175,7 +173,7 @@ impl Contents {
         if has_groups {
             let mut origins = contents.origins();
             origins.retain(|origin| GroupId::of_inode(*origin).is_first());
-            contents = contents.after_moves(&find_copies(&remote.dfs, &origins).await?);
+            contents = contents.after_moves(&remote.dfs.find_moved_copies(&origins).await?);
         }
         Ok(Contents { places: contents.places, ..rest })
     }
@@ -203,7 +201,7 @@ impl Contents {
     }
 
     pub fn is_removed_junction(&self, remote: &Remote, directory: InodeId) -> bool {
-        is_junction(&remote.dfs, directory) && !self.attached.contains(&directory)
+        remote.dfs.is_junction(directory) && !self.attached.contains(&directory)
     }
 
     async fn of_entries(remote: &Remote, entries: Vec<(InodeId, DirEntry)>) -> Result<Contents> {

@@ -16,7 +16,7 @@ use crate::remote::Remote;
 pub async fn concerned(remote: &Remote, paths: &[DfsPath]) -> Result<Vec<(GroupId, Remote)>> {
     let mut all = further(&remote.dfs).await?;
     if all.len() > 1 {
-        let known = junctions::list(&remote.dfs).await?;
+        let known = remote.dfs.list_junctions().await?;
         let group_of = |path: &DfsPath| {
             let is_above = |top: &[u8]| DfsPath::from_bytes(top).is_ok_and(|top| path.names().starts_with(top.names()));
             known.iter().find(|junction| is_above(&junction.path)).map(|junction| junction.group)

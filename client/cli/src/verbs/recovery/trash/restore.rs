@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use dfs_client::api::{groups, junctions};
 use dfs_client::files::reserved::S3_HISTORY;
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::RenameMode;
@@ -435,7 +434,7 @@ async fn put_back_directories(
 }
 
 async fn attach(remote: &Remote, (parent, name): (InodeId, &Name), target: InodeId, path: &DfsPath) -> Result<InodeId> {
-    let attached = junctions::attach(&remote.dfs, &remote.caller, parent, name, target).await;
+    let attached = remote.dfs.admin().attach_junction(&remote.caller, parent, name, target).await;
     attached.map(|attr| attr.inode).map_err(|error| Failure::from(error.context("cannot attach the junction")).at(path))
 }
 
@@ -456,7 +455,7 @@ async fn return_or_merge(remote: &Remote, back: &Return<'_>, times: &TrashTimes)
 /// Returns the inode that has the entry's place.
 async fn back_in_place(remote: &Remote, back: &Return<'_>, times: &TrashTimes) -> Result<InodeId> {
     let (Return { kept, path, parent, name }, Remote { dfs, caller }) = (back, remote);
-    if groups::of_inode(dfs, kept.bin).await? != groups::of_inode(dfs, *parent).await? {
+    if dfs.group_of_inode(kept.bin).await? != dfs.group_of_inode(*parent).await? {
         if kept.has_moved {
             return moved::copy_back(remote, kept, (*parent, name), path).await;
         }

@@ -68,7 +68,7 @@ impl Client {
     async fn reaches_leader(&self, role: &str) -> std::result::Result<(), String> {
         let dfs = self.dfs.get().cloned().ok_or_else(|| format!("the {role} is waiting for the cluster"))?;
         // On the role's runtime, because the request may open a connection that the role goes on to use.
-        let asked = AbortOnDropHandle::new(self.runtime.spawn(async move { dfs.leader().await }));
+        let asked = AbortOnDropHandle::new(self.runtime.spawn(async move { dfs.admin().leader().await }));
         asked.await.map_err(|error| error.to_string())?.map(drop).map_err(|error| error.to_string())
     }
 }

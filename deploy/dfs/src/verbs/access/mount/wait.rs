@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use dfs_cli::error::{Exit, Failure, Result};
-use dfs_client::api::dfs::ready_within;
 use dfs_client::{ClusterConfig, Dfs, Options};
 
 /// The pause between two attempts.
@@ -48,7 +47,7 @@ impl Wait {
 
 async fn attempt(config: &ClusterConfig, options: &Options) -> Result<Dfs> {
     let dfs = Dfs::connect(config, options.clone()).await?;
-    ready_within(&dfs, options.op_deadline).await.map_err(|error| Failure::from(error).at(NO_ANSWER))?;
+    dfs.ready_within(options.op_deadline).await.map_err(|error| Failure::from(error).at(NO_ANSWER))?;
     Ok(dfs)
 }
 

@@ -10,7 +10,6 @@ use dfs_cli::context::host_name;
 use dfs_cli::error::{Failure, Result};
 use dfs_cli::operands::mounts::Origin;
 use dfs_cli::role;
-use dfs_client::api::disk_cache;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_fuse::Worker;
 
@@ -46,7 +45,7 @@ pub async fn run(
     if let Some(threshold) = wishes.slow {
         dfs_metrics::set_slow_threshold(threshold);
     }
-    let enable_cache = |dfs: &Dfs| cache.iter().for_each(|(dir, size)| disk_cache::enable(dfs, dir, *size));
+    let enable_cache = |dfs: &Dfs| cache.iter().for_each(|(dir, size)| dfs.enable_disk_cache(dir, *size));
     if let Some(dir) = worker.inherited().map(Path::to_owned) {
         if wishes.http.is_some() {
             dfs_metrics::install();

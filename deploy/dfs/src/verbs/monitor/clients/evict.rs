@@ -2,7 +2,6 @@ use dfs_cli::context::Context;
 use dfs_cli::error::{Failure, Result};
 use dfs_cli::text::{escape, plural};
 use dfs_client::Dfs;
-use dfs_client::api::{clients, groups};
 use dfs_proto::msg::clients::{AT_RISK_MAX, Eviction, PendingChanges};
 use dfs_proto::{ErrorKind, SessionId};
 use serde_json::json;
@@ -23,9 +22,9 @@ pub struct Args {
 
 pub async fn run(context: &Context, dfs: &Dfs, Args { session }: Args) -> Result {
     context.limit_to_one_tree();
-    let handles = groups::handles(dfs).await?;
+    let handles = dfs.group_handles().await?;
     let group = handles.iter().rfind(|(group, _)| group.counter_base() <= session).map_or(dfs, |(_, handle)| handle);
-    let evicted = clients::evict(group, SessionId(session)).await.map_err(|error| match error.kind {
+    let evicted = group.admin().evict(SessionId(session)).await.map_err(|error| match error.kind {
         ErrorKind::NotFound => Failure::from(error).hint("`dfs clients` lists the sessions"),
         _ => error.into(),
     });

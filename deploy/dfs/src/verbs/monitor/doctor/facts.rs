@@ -9,7 +9,6 @@ use std::time::Duration;
 use dfs_cli::cluster_status;
 use dfs_cli::error::Result;
 use dfs_cli::node_names::{NOWHERE, NodeNames};
-use dfs_client::api::reachability::learn_addresses;
 use dfs_client::api::time::ClusterTime;
 use dfs_client::history::Snapshot;
 use dfs_client::{ClusterConfig, Dfs, Options};
@@ -158,7 +157,7 @@ pub async fn cluster(config: &ClusterConfig, cluster_file: &Path) -> Result<Clus
     let in_file = in_file.chain(listed.map(|node| datanode(node.id, node.addr))).collect();
     let ask_cluster = async {
         let Ok(status) = cluster_status::ask(&dfs).await else { return (None, None, Vec::new()) };
-        let (group, views) = (dfs.group_members().await.ok(), dfs.each_namenode().await);
+        let (group, views) = (dfs.admin().group_members().await.ok(), dfs.admin().each_namenode().await);
         ((status.leader == Some(status.from)).then_some(status), group, views)
     };
     let (mut contacts, (status, group, views)) = tokio::join!(examine_all(&endpoint, in_file, is_admin), ask_cluster);
@@ -169,7 +168,7 @@ pub async fn cluster(config: &ClusterConfig, cluster_file: &Path) -> Result<Clus
     let current: Vec<Target> = members.chain(datanodes).collect();
     if let Some((status, group)) = status.as_ref().zip(group.as_ref()) {
         // The cluster knows a datanode that was withdrawn before it joined only by its revoked key.
-        let revoked = within(REQUEST, dfs.revoked_keys()).await;
+        let revoked = within(REQUEST, dfs.admin().revoked_keys()).await;
         let was_removed = |node: &NodeId| {
             status.removed.iter().chain(&group.used).chain(revoked.iter().flatten()).any(|gone| gone == node)
         };
@@ -238,7 +237,7 @@ async fn with_other_addresses(dfs: &Dfs, contacts: &BTreeMap<NodeId, (Target, Co
         if contact.is_up() {
             continue;
         }
-        let learned = learn_addresses(dfs, (target.role == Role::Datanode).then_some(target.node));
+        let learned = dfs.learn_addresses((target.role == Role::Datanode).then_some(target.node));
         let Ok(has_others) = tokio::time::timeout(REQUEST, learned).await else { break };
         found.extend(has_others.then_some(*target));
     }

@@ -6,7 +6,6 @@ use dfs_cli::groups::promptly;
 use dfs_cli::junctions::{Entry, WholeTree, survey, unfinished_copies};
 use dfs_cli::text::quote;
 use dfs_client::Dfs;
-use dfs_client::api::{groups, junctions};
 use dfs_proto::msg::admin::{FsckReport, Problem, ProblemKind};
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::{Caller, ErrorKind, InodeId};
@@ -27,15 +26,18 @@ pub async fn complete(context: &Context, dfs: &Dfs, top: InodeId, report: &mut F
         return Ok(tree.dfs.shutdown().await?);
     }
     if top == InodeId::ROOT && dfs.group_id().is_first() {
-        let removed = groups::removed(dfs).await?;
+        let removed = dfs.removed_groups().await?;
         if !removed.is_empty() {
             check_snapshots(dfs, &removed, report).await?;
         }
     }
-    let below = if top == InodeId::ROOT { Vec::new() } else { junctions::below(dfs, &Caller::ROOT, top).await? };
+    let below = if top == InodeId::ROOT { Vec::new() } else { dfs.list_junctions_below(&Caller::ROOT, top).await? };
     for junction in below {
-        promptly(junction.group, groups::handle(dfs, junction.group).await?.leader()).await?;
-        add(report, dfs.fsck(junction.target).await.map_err(|error| Failure::from(error).at(quote(&junction.path)))?);
+        promptly(junction.group, dfs.group_handle(junction.group).await?.admin().leader()).await?;
+        add(
+            report,
+            dfs.admin().fsck(junction.target).await.map_err(|error| Failure::from(error).at(quote(&junction.path)))?,
+        );
         // Both groups have counted the junction.
         report.counts.directories = report.counts.directories.saturating_sub(1);
     }
@@ -60,9 +62,9 @@ async fn check_snapshots(dfs: &Dfs, of: &[GroupId], report: &mut FsckReport) -> 
         Err(error) if matches!(error.kind, ErrorKind::Stale | ErrorKind::NotFound) => Ok(false),
         found => found.map(|_| true),
     };
-    for snapshot in groups::handle(dfs, GroupId::FIRST).await?.list_snapshots(&Caller::ROOT, None).await? {
+    for snapshot in dfs.group_handle(GroupId::FIRST).await?.list_snapshots(&Caller::ROOT, None).await? {
         // A snapshot can expire during the check.
-        let below = match junctions::below(dfs, &Caller::ROOT, snapshot.root()).await {
+        let below = match dfs.list_junctions_below(&Caller::ROOT, snapshot.root()).await {
             Err(_) if !exists(snapshot.root()).await? => continue,
             below => below?,
         };

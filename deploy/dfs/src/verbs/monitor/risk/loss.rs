@@ -101,11 +101,11 @@ pub async fn find_files(context: &Context, dfs: &Dfs, mut losses: Vec<&mut Loss>
     let shown = |path: &[u8]| tree.as_ref().map_or_else(|| path.to_vec(), |tree| tree.path(path));
     for loss in &mut losses {
         let chunks: Vec<ChunkId> = loss.chunks.iter().map(|(chunk, _)| *chunk).collect();
-        let (files, is_complete) = dfs.files_of_chunks(&chunks, limit.max(COUNTED_MAX)).await?;
+        let (files, is_complete) = dfs.admin().files_of_chunks(&chunks, limit.max(COUNTED_MAX)).await?;
         (loss.files, loss.is_capped) = (files.len(), !is_complete);
         loss.listed = files.into_iter().take(limit).map(|inode| (inode, None)).collect();
         if loss.files == 0 {
-            let paths = match dfs.snapshot_paths_of(&chunks[..chunks.len().min(limit)]).await {
+            let paths = match dfs.admin().snapshot_paths_of(&chunks[..chunks.len().min(limit)]).await {
                 Err(error) if error.kind == ErrorKind::Forbidden => Vec::new(),
                 paths => paths?,
             };
@@ -115,7 +115,7 @@ pub async fn find_files(context: &Context, dfs: &Dfs, mut losses: Vec<&mut Loss>
         wanted.extend(loss.listed.iter().map(|(inode, _)| *inode));
     }
     let wanted: Vec<InodeId> = wanted.into_iter().collect();
-    let paths: BTreeMap<InodeId, Option<Vec<u8>>> = match dfs.paths_of(&wanted).await {
+    let paths: BTreeMap<InodeId, Option<Vec<u8>>> = match dfs.admin().paths_of(&wanted).await {
         Ok(paths) => wanted.into_iter().zip(paths).collect(),
         Err(error) if error.kind == ErrorKind::Forbidden => {
             context.out.warning("file names are shown only with an administrator's certificate");

@@ -21,12 +21,12 @@ pub struct Certificates {
 
 impl Certificates {
     pub async fn ask(dfs: &Dfs) -> Certificates {
-        let (reported, mut found) = (dfs.expiring_certificates().await, Certificates::default());
+        let (reported, mut found) = (dfs.admin().expiring_certificates().await, Certificates::default());
         if reported.is_empty() {
             return found;
         }
         // A restricted key may not list keys, and there may be no leader.
-        let keys = within(DEADLINE, dfs.keys()).await;
+        let keys = within(DEADLINE, dfs.admin().keys()).await;
         for report in reported {
             match keys.iter().flatten().find(|key| key.id == report.id && key.expires > Some(report.expires)) {
                 Some(key) => found.unsaved.push((report, key.name.clone())),

@@ -7,7 +7,7 @@ use dfs_cli::node_names::NodeNames;
 use dfs_cli::text::plural;
 use dfs_cli::totals;
 use dfs_client::admin::ClassStatus;
-use dfs_client::api::groups::{group_of, others};
+use dfs_client::api::groups::group_of;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::msg::admin::{Liveness, Status};
 use dfs_proto::msg::groups::GroupId;
@@ -37,7 +37,7 @@ pub struct Report {
 impl Report {
     /// The groups other than group 0, whose leader `dfs` has just reached.
     pub async fn of_others(context: &Context, dfs: &Dfs) -> Result<Vec<Report>> {
-        let listed = tokio::time::timeout(DEADLINE, others(dfs)).await;
+        let listed = tokio::time::timeout(DEADLINE, dfs.other_groups()).await;
         let configs = listed.map_err(|_| Failure::temporary("the leader did not respond"))??;
         let mut reports = Report::of_all(context, configs).await;
         join_all(reports.iter_mut().filter(|it| it.status.is_some()).map(|it| it.check_junctions(dfs))).await;

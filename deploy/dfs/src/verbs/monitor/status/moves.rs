@@ -3,7 +3,6 @@
 use dfs_cli::junctions::{Entry, State, mark_moves};
 use dfs_cli::text::quote;
 use dfs_client::Dfs;
-use dfs_client::api::moved::find_copies;
 use dfs_trees::migration::restored;
 
 use super::health::{Reason, Word};
@@ -12,7 +11,7 @@ use super::health::{Reason, Word};
 pub async fn warnings(dfs: &Dfs, entries: &mut [Entry]) -> Vec<Reason> {
     mark_moves(dfs, entries).await;
     let originals: Vec<_> = entries.iter().filter_map(|entry| entry.original).collect();
-    let moved = find_copies(dfs, &originals).await.unwrap_or_default();
+    let moved = dfs.find_moved_copies(&originals).await.unwrap_or_default();
     let lacks_backup = |entry: &Entry| moved.iter().any(|it| it.copy == entry.id.target() && it.lacks_backup);
     entries.iter().filter_map(|entry| warning(entry, lacks_backup(entry))).collect()
 }

@@ -3,7 +3,6 @@
 use dfs_cli::cluster_status::DEADLINE;
 use dfs_cli::node_names::NodeNames;
 use dfs_client::Dfs;
-use dfs_client::api::reachability;
 use dfs_proto::msg::reachability::PathProblem;
 
 use super::health::{Health, Reason, Word};
@@ -11,7 +10,7 @@ use crate::deadline::within;
 
 /// Empty for a restricted key, and if the leader does not answer.
 pub async fn ask(dfs: &Dfs) -> Vec<PathProblem> {
-    within(DEADLINE, reachability::problems(dfs)).await.unwrap_or_default()
+    within(DEADLINE, dfs.admin().network_problems()).await.unwrap_or_default()
 }
 
 /// Describes the broken paths between nodes, without those of clients.

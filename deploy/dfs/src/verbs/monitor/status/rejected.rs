@@ -22,7 +22,8 @@ const LEFT_OUT: &str = "a restore left it out";
 pub async fn ask(dfs: &Dfs, status: &Status, cluster_file: &Path) -> Rejected {
     let is_needed = status.leader == Some(status.from) && absent(status).next().is_some();
     let Some(cluster) = status.cluster.filter(|_| is_needed) else { return unknown(status) };
-    let (revoked, keys) = tokio::join!(timeout(DEADLINE, dfs.revoked_keys()), timeout(DEADLINE, confirmed(dfs)));
+    let (revoked, keys) =
+        tokio::join!(timeout(DEADLINE, dfs.admin().revoked_keys()), timeout(DEADLINE, confirmed(dfs)));
     let Ok(Ok(revoked)) = revoked else { return unknown(status) };
     let Ok(Ok(keys)) = keys else {
         let mut rejected = unknown(status);

@@ -68,7 +68,7 @@ pub async fn decommission(context: &Context, args: Decommission) -> Result {
     let ask = Ask::new(context, &args.node).await?;
     let plan = ask.change(change, args.dry_run).await?;
     if !args.cancel && plan.stuck > 0 {
-        let coded = match ask.dfs.stripe_status().await.is_ok_and(|status| status.counts.coded > 0) {
+        let coded = match ask.dfs.admin().stripe_status().await.is_ok_and(|status| status.counts.coded > 0) {
             true => ". Erasure-coded chunks need another machine instead, or a smaller scheme from `dfs policy set`",
             false => "",
         };
@@ -156,7 +156,7 @@ impl<'a> Ask<'a> {
     }
 
     async fn change(&self, change: AdminStateChange, dry_run: bool) -> Result<AdminStatePlan> {
-        self.print(change, dry_run, self.dfs.change_admin_state(self.node, change, dry_run).await?).await
+        self.print(change, dry_run, self.dfs.admin().change_admin_state(self.node, change, dry_run).await?).await
     }
 
     /// The leader names a file of another metadata group by its path within that group.
@@ -178,7 +178,7 @@ impl<'a> Ask<'a> {
     }
 
     async fn accept_loss(&self) -> Result<AdminStatePlan> {
-        let accepted = self.dfs.accept_loss(Some(self.node)).await?;
+        let accepted = self.dfs.admin().accept_loss(Some(self.node)).await?;
         let plan = accepted.removal.clone().ok_or_else(|| Failure::failed("the leader did not report the removal"))?;
         let printed = self.print(AdminStateChange::Remove, false, plan).await;
         crate::verbs::monitor::fsck::report_loss(self.context, &accepted);

@@ -98,7 +98,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
 /// Fails while the cluster lacks data that an administrator might recover from the trash.
 async fn require_no_loss(dfs: &Dfs, mut chunks: ChunkHealth) -> Result {
     let hint = "--accept-loss purges the trash anyway";
-    if dfs.safe_mode().await?.is_some() {
+    if dfs.admin().safe_mode().await?.is_some() {
         let text = "the cluster is in safe mode, and the trash may have chunks that the restored metadata needs";
         return Err(Failure::of(ErrorKind::NotEmpty, text).hint(format!("first leave safe mode; {hint}")));
     }
@@ -123,7 +123,7 @@ async fn empty(dfs: &Dfs, node: &DatanodeStatus) -> Result<u64> {
     if matches!(node.liveness, Liveness::Dead | Liveness::Leaving) {
         return Err(Failure::temporary("the datanode is not running, so its trash stays"));
     }
-    match dfs.manage(ReplicaAt { node: node.node, addr: node.addr }, Manage::EmptyTrash).await {
+    match dfs.admin().manage(ReplicaAt { node: node.node, addr: node.addr }, Manage::EmptyTrash).await {
         Ok(ManageReply::TrashEmptied { freed_bytes }) => Ok(freed_bytes),
         Ok(_) => Err(Failure::failed("the datanode sent an unexpected reply")),
         Err(error) if error.kind == ErrorKind::Timeout => Err(Failure::from(error)

@@ -26,7 +26,7 @@ pub async fn run(context: &Context, typed: &str, dry_run: bool) -> Result<bool> 
     }
     if !dry_run {
         // Its key may have been copied to a machine.
-        dfs.revoke(node.id).await?;
+        dfs.admin().revoke(node.id).await?;
         machines::retire(&layout, node.id)?;
     }
     if context.out.json {

@@ -33,7 +33,7 @@ pub struct Newcomer {
 
 pub async fn list(context: &Context) -> Result {
     let dfs = Dfs::connect(&context.config()?, Options::default()).await?;
-    print(context, &dfs.group_members().await?)
+    print(context, &dfs.admin().group_members().await?)
 }
 
 pub async fn add(context: &Context, name: Option<String>, newcomer: Newcomer) -> Result {
@@ -76,7 +76,7 @@ pub async fn transfer_leader(context: &Context, to: Option<&str>) -> Result {
         None => best_follower(&change.group)?,
     };
     let start = Instant::now();
-    let GroupReply::Leads(leader) = change.dfs.change_group(GroupRequest::HandOver { to }).await? else {
+    let GroupReply::Leads(leader) = change.dfs.admin().change_group(GroupRequest::HandOver { to }).await? else {
         return Err(Failure::failed("unexpected reply from the namenodes"));
     };
     let name = change.name(leader);
@@ -118,7 +118,7 @@ impl Change {
             false => None,
         };
         let dfs = Dfs::connect(&config, Options::default()).await?;
-        let group = dfs.group_members().await?;
+        let group = dfs.admin().group_members().await?;
         if group.leader.is_none() {
             return Err(Failure::temporary("there is no leader, so the membership cannot be changed")
                 .cause("a majority of the namenodes must be running; `dfs status` shows which are")
@@ -136,7 +136,7 @@ impl Change {
     async fn members_by_now(&self) -> Result<GroupStatus> {
         let end = Instant::now() + LEADER;
         loop {
-            let group = self.dfs.group_members().await;
+            let group = self.dfs.admin().group_members().await;
             match group {
                 Ok(group) if group.leader == Some(group.from) => return Ok(group),
                 Err(error) if Instant::now() >= end => return Err(error.into()),
@@ -192,7 +192,7 @@ impl Change {
             GroupRequest::Add(new) | GroupRequest::Replace { new, .. } => Some(new.node),
             _ => None,
         };
-        let mut done = self.dfs.change_group(request).await.map_err(explained);
+        let mut done = self.dfs.admin().change_group(request).await.map_err(explained);
         if let Some(((_, layout), new)) = self.local.as_ref().zip(new)
             && layout.log(Member::namenode(new)).exists()
         {

@@ -18,14 +18,14 @@ const POLL: Duration = Duration::from_millis(50);
 
 pub async fn run(context: &Context, index: Option<u64>) -> Result {
     let dfs = Dfs::connect(&context.config()?, Options::default()).await?;
-    let before = dfs.group_members().await?;
+    let before = dfs.admin().group_members().await?;
     if index.is_none() {
-        dfs.change_group(GroupRequest::CheckState).await?;
+        dfs.admin().change_group(GroupRequest::CheckState).await?;
     }
     let seen = before.checks.last().map_or(0, |check| check.index);
     let deadline = Instant::now() + DEADLINE;
     loop {
-        let answers = dfs.each_namenode().await;
+        let answers = dfs.admin().each_namenode().await;
         let wanted = index.or_else(|| newest(&before, &answers, seen));
         let found: Vec<_> = before.members.iter().map(|member| hash_of(member.node, &answers, wanted)).collect();
         let silent = |node| !answers.iter().any(|status| status.from == node);

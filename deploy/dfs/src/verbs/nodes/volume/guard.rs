@@ -23,7 +23,7 @@ pub async fn has_failed(dfs: &Dfs, node: &DatanodeStatus, path: &str) -> Result<
     let is_it = |other: &str| Path::new(other) == Path::new(path);
     // This reply lists only the volumes that work or are locked.
     let ManageReply::Encryption(listed) =
-        dfs.manage(ReplicaAt { node: node.node, addr: node.addr }, Manage::Encryption).await?
+        dfs.admin().manage(ReplicaAt { node: node.node, addr: node.addr }, Manage::Encryption).await?
     else {
         return Err(Failure::failed("the datanode sent an unexpected reply"));
     };
@@ -47,12 +47,12 @@ pub async fn require_no_loss(
         |other: &&DatanodeStatus| other.node == node.node || other.volumes.iter().any(|volume| volume.failed.is_some());
     let suspects: Vec<&DatanodeStatus> = status.datanodes.iter().filter(is_suspect).collect();
     // Every dry run counts the chunks that no other datanode has, and this one is allowed in every admin state.
-    let only_on_node = dfs.change_admin_state(node.node, AdminStateChange::Recommission, true).await?.lost;
+    let only_on_node = dfs.admin().change_admin_state(node.node, AdminStateChange::Recommission, true).await?.lost;
     if only_on_node == 0 && suspects.len() == 1 {
         return Ok(());
     }
     let (ids, mut exposed): (Vec<NodeId>, _) = (suspects.iter().map(|suspect| suspect.node).collect(), Vec::new());
-    let listing = dfs.exposed_chunks(&ids, |chunk| {
+    let listing = dfs.admin().exposed_chunks(&ids, |chunk| {
         if chunk.holders.is_empty() || chunk.holders.contains(&node.node) {
             exposed.push(chunk);
         }
@@ -87,9 +87,9 @@ pub async fn require_no_loss(
 }
 
 async fn affected(dfs: &Dfs, chunks: &[ChunkId]) -> Result<String> {
-    let (files, _) = dfs.files_of_chunks(chunks, NAMED_MAX).await?;
+    let (files, _) = dfs.admin().files_of_chunks(chunks, NAMED_MAX).await?;
     let files: Vec<_> = files.into_iter().take(NAMED_MAX).collect();
-    let paths = dfs.paths_of(&files).await?;
+    let paths = dfs.admin().paths_of(&files).await?;
     let paths: Vec<String> =
         paths.iter().flatten().map(|path| escape(&String::from_utf8_lossy(path)).to_string()).collect();
     Ok(match paths.is_empty() {

@@ -16,7 +16,6 @@ use dfs_cli::operands::mounts;
 use dfs_cli::text::{escape, plural, quote_path};
 use dfs_cli::verbs::recovery::late::{Late, warn_of_unsettled};
 use dfs_client::api::groups::group_of;
-use dfs_client::api::junctions;
 use dfs_client::api::time::ClusterTime;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_namenode::backup::{self, BackupError, Cipher, Label, Writer};
@@ -91,7 +90,7 @@ pub async fn run(context: &Context, args: &Args) -> Result {
     for config in configs {
         let dfs = Dfs::connect(&config, Options::default()).await?;
         if !parts.is_empty() {
-            let reached = groups::promptly(group_of(&config), dfs.leader()).await;
+            let reached = groups::promptly(group_of(&config), dfs.admin().leader()).await;
             reached.map_err(|failure| failure.hint("`--group N` backs up one of the other groups by itself"))?;
         }
         warn_of_unsettled(context, &dfs, "backup").await?;
@@ -149,7 +148,7 @@ async fn prepare(context: &Context, config: ClusterConfig, dfs: Dfs, args: &Args
     let mut earlier = Earlier { files: files::names(dir, COMPLETE)?, ..Earlier::default() };
     earlier.files.retain(|name| files::belongs_to(name, config.cluster));
     if keep.is_some() {
-        let pins = dfs.backups().await?.list.into_iter();
+        let pins = dfs.admin().backups().await?.list.into_iter();
         let pins = pins.filter(|pin| pin.complete && files::belongs_to(&pin.name, config.cluster));
         let own = pins.filter(|pin| pin.location == location || earlier.files.contains(&pin.name));
         earlier.pinned = own.map(|pin| pin.name).collect();
@@ -208,7 +207,7 @@ pub(super) async fn formed(dfs: &Dfs) -> Result<dfs_proto::Timestamp> {
 
 /// The newest backup in `dir` that is pinned and that no process is writing, with its locked file.
 async fn find_unfinished(dfs: &Dfs, dir: &Path, location: &str) -> Result<Option<(String, File)>> {
-    let (pins, partial) = (dfs.backups().await?.list, files::names(dir, PARTIAL)?);
+    let (pins, partial) = (dfs.admin().backups().await?.list, files::names(dir, PARTIAL)?);
     let mut own =
         pins.into_iter().rev().filter(|pin| !pin.complete && pin.location == location && partial.contains(&pin.name));
     Ok(own.find_map(|pin| {
@@ -232,7 +231,7 @@ async fn find_resumable(parts: &[Part]) -> Result<Option<(String, Vec<Start>)>> 
 async fn begin(context: &Context, parts: &[Part], name: &str, late: Late) -> Result<Vec<Start>> {
     let [first, _, ..] = parts else { return Ok(vec![Start::New]) };
     let locations = parts.iter().map(|part| part.location.clone()).collect();
-    let begun = context.interrupt.run_until_cancelled(junctions::begin_backup(&first.dfs, name, locations)).await;
+    let begun = context.interrupt.run_until_cancelled(first.dfs.admin().begin_backup_of_groups(name, locations)).await;
     let begun = begun.map_or_else(|| Err(Failure::interrupted()), |begun| Ok(begun?)).and_then(|begun| {
         late.require_flushed(context, begun.iter().map(|manifest| manifest.late).sum(), "backup").map(|()| begun)
     });
@@ -261,7 +260,7 @@ async fn attempt_all(
         for (part, _) in parts.iter().zip(&written).filter(|(_, written)| written.is_ok()) {
             // The first failure is the one to report.
             if fs::remove_file(files::path(&part.dir, name, COMPLETE)).is_ok() {
-                let _ = tokio::time::timeout(UNPIN_DEADLINE, part.dfs.remove_backup(name)).await;
+                let _ = tokio::time::timeout(UNPIN_DEADLINE, part.dfs.admin().remove_backup(name)).await;
             }
         }
     }
@@ -313,26 +312,26 @@ async fn attempt(
             let manifest = match begun {
                 Some(manifest) => manifest,
                 None => {
-                    let manifest = dfs.begin_backup(name, location).await?;
+                    let manifest = dfs.admin().begin_backup(name, location).await?;
                     args.late.require_flushed(context, manifest.late, "backup").map(|()| manifest)?
                 }
             };
             has_begun = true;
-            let version = dfs_client::api::upgrade::state_version(dfs).await?;
+            let version = dfs.admin().state_version().await?;
             let writer = Writer::encrypted(io::BufWriter::new(&file), &manifest, version, label, key.clone());
             (writer.map_err(failed)?, manifest, BackupCursor::default())
         };
         let mut next = Some(first);
         while let Some(from) = next {
             let page;
-            (page, next) = dfs.backup_page(name, &from).await?;
+            (page, next) = dfs.admin().backup_page(name, &from).await?;
             if !page.rows.is_empty() {
                 writer.page(&page).map_err(failed)?;
             }
         }
         writer.finish().and_then(|mut out| out.flush()).and_then(|()| file.sync_all()).map_err(failed)?;
         keyring.verify(context, &partial).await?;
-        dfs.finish_backup(name).await?;
+        dfs.admin().finish_backup(name).await?;
         fs::rename(&partial, files::path(dir, name, COMPLETE)).map_err(failed)?;
         Ok(manifest)
     };
@@ -355,8 +354,8 @@ async fn attempt(
 
 /// Removes the pin of a failed attempt. Unless the attempt `has_begun`, the name may be that of another run.
 async fn unpin(dfs: &Dfs, name: &str, location: &str, has_begun: bool) -> Result {
-    if has_begun || dfs.backups().await?.list.iter().any(|pin| pin.name == name && pin.location == location) {
-        dfs.remove_backup(name).await?;
+    if has_begun || dfs.admin().backups().await?.list.iter().any(|pin| pin.name == name && pin.location == location) {
+        dfs.admin().remove_backup(name).await?;
     }
     Ok(())
 }
@@ -378,7 +377,7 @@ async fn rotate(
         }
     };
     let partial = files::names(dir, PARTIAL)?;
-    let pinned = if partial.is_empty() { Vec::new() } else { dfs.backups().await?.list };
+    let pinned = if partial.is_empty() { Vec::new() } else { dfs.admin().backups().await?.list };
     for name in partial.iter().filter(|name| files::belongs_to(name, cluster) && name.as_str() < new) {
         let file = File::open(files::path(dir, name, PARTIAL));
         let is_in_use = file.is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)));
@@ -389,7 +388,7 @@ async fn rotate(
     for name in surplus {
         // The file goes first, so that no file is left whose chunks are gone.
         delete(&name, COMPLETE)?;
-        dfs.remove_backup(&name).await?;
+        dfs.admin().remove_backup(&name).await?;
         context.out.note(format!("backup {name} removed"));
     }
     Ok(())

@@ -6,7 +6,6 @@ use dfs_cli::error::{Failure, Result};
 use dfs_cli::layout::Member;
 use dfs_cli::text::plural;
 use dfs_client::Dfs;
-use dfs_client::api::leader::ask_leader;
 use dfs_proto::NodeId;
 use dfs_proto::msg::confirmation::ConfirmedKeys;
 use dfs_proto::msg::keys::is_restricted;
@@ -28,7 +27,7 @@ pub struct Args {
 
 pub async fn run(context: &Context, args: Args) -> Result {
     let (dfs, _, holders) = super::keys::known(context).await?;
-    let revoked = dfs.revoked_keys().await?;
+    let revoked = dfs.admin().revoked_keys().await?;
     let ids = args.names.iter().map(|name| find(&holders, &revoked, name)).collect::<Result<Vec<_>>>()?;
     let named: Vec<_> =
         holders.iter().filter(|it| ids.contains(&it.info.id)).filter_map(|it| it.stored.clone()).collect();
@@ -44,7 +43,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
         };
         keys.nodes.cutoffs_ms.insert(*id, cutoff_ms);
     }
-    ask_leader(&dfs, MetaRequest::ConfirmKeys(keys)).await?;
+    dfs.ask_leader(MetaRequest::ConfirmKeys(keys)).await?;
     let has_record = |id: NodeId| holders.iter().any(|it| it.info.id == id && !super::keys::is_forgotten(&it.info));
     for id in ids.iter().filter(|id| is_restricted(**id) && !has_record(**id)) {
         context.out.warning(format!(

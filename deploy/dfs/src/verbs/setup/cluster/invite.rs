@@ -129,11 +129,11 @@ impl Survey {
     }
 
     async fn ask(&mut self, dfs: &Dfs) -> Result {
-        let (status, group) = (cluster_status::ask_leader(dfs).await?, dfs.group_members().await?);
+        let (status, group) = (cluster_status::ask_leader(dfs).await?, dfs.admin().group_members().await?);
         self.members.extend(group.members.iter().map(|member| member.node));
         self.members.extend(status.datanodes.iter().map(|node| node.node));
         self.retired.extend(group.used.iter().filter(|id| !self.members.contains(id)).chain(&status.removed));
-        self.retired.extend(dfs.revoked_keys().await?);
+        self.retired.extend(dfs.admin().revoked_keys().await?);
         Ok(())
     }
 }
@@ -152,7 +152,7 @@ async fn client(context: &Context, name: &str, args: &Args) -> Result {
     let mut invitation = Invitation::default();
     if let Some(holder) = stored_key(&layout, &config, name).filter(|key| key.has_joined() && !args.access.is_given()) {
         let dfs = Dfs::connect(&config, Options::default()).await?;
-        if let Ok(Ok(revoked)) = timeout(SURVEY_DEADLINE, dfs.revoked_keys()).await
+        if let Ok(Ok(revoked)) = timeout(SURVEY_DEADLINE, dfs.admin().revoked_keys()).await
             && revoked.contains(&holder.id())
         {
             return Err(Failure::usage(format!("the key {name} was revoked")).hint("give the new key another name"));

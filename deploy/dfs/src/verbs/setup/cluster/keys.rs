@@ -15,8 +15,6 @@ use dfs_cli::table::Table;
 use dfs_cli::text::{escape, quote_path};
 use dfs_cli::units::{self, TypedDuration};
 use dfs_cli::users;
-use dfs_client::api::keys::key_groups;
-use dfs_client::api::leader::ask_leader;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::msg::admin::{AdminState, Liveness};
 use dfs_proto::msg::keys::{KEY_NAME_MAX, KeyInfo, Scope, Users, is_restricted};
@@ -196,7 +194,9 @@ impl Access {
             None => record(context, config, info).await?,
         }
         if self.with_history {
-            ask_leader(&Dfs::connect(config, Options::default()).await?, MetaRequest::OpenHistory { key: info.id })
+            Dfs::connect(config, Options::default())
+                .await?
+                .ask_leader(MetaRequest::OpenHistory { key: info.id })
                 .await?;
         }
         Ok(groups)
@@ -237,12 +237,12 @@ async fn scope(config: &ClusterConfig, args: &Access) -> Result<Scope> {
 async fn record_with_groups(config: &ClusterConfig, info: &KeyInfo, groups: &[u32]) -> Result {
     let dfs = Dfs::connect(config, Options::default()).await.map_err(failure_to_record)?;
     let request = MetaRequest::RegisterUserKey { key: Box::new(info.clone()), groups: groups.to_vec() };
-    ask_leader(&dfs, request).await.map(drop).map_err(failure_to_record)
+    dfs.ask_leader(request).await.map(drop).map_err(failure_to_record)
 }
 
 /// An ordinary key can be created before the cluster runs.
 async fn record(context: &Context, config: &ClusterConfig, info: &KeyInfo) -> Result {
-    let register = async { Dfs::connect(config, Options::default()).await?.register_key(info.clone()).await };
+    let register = async { Dfs::connect(config, Options::default()).await?.admin().register_key(info.clone()).await };
     if is_restricted(info.id) || info.temporary {
         return register.await.map_err(failure_to_record);
     }
@@ -353,7 +353,7 @@ pub async fn list(context: &Context, args: Keys) -> Result {
     let mut groups = BTreeMap::new();
     for Holder { info, .. } in &holders {
         if matches!(info.scope.users, Users::Only { .. })
-            && let Some(recorded) = key_groups(&dfs, info.id).await?
+            && let Some(recorded) = dfs.key_groups(info.id).await?
         {
             groups.insert(info.id, recorded);
         }
@@ -385,7 +385,7 @@ pub async fn list(context: &Context, args: Keys) -> Result {
 
 pub async fn revoke(context: &Context, args: Revoke) -> Result {
     let (dfs, config, holders) = known(context).await?;
-    let (name, status, group) = (&args.name, status::ask_leader(&dfs).await?, dfs.group_members().await?);
+    let (name, status, group) = (&args.name, status::ask_leader(&dfs).await?, dfs.admin().group_members().await?);
     let names = NodeNames::new(&config).with_members(Some(&group)).with_datanodes(&status);
     let datanodes = status.datanodes.iter().map(|node| node.node).chain(status.removed.iter().copied());
     let mut nodes = datanodes.chain(status.namenodes.iter().map(|node| node.node)).chain(group.used.iter().copied());
@@ -418,7 +418,7 @@ pub async fn revoke(context: &Context, args: Revoke) -> Result {
         return Err(Failure::usage(format!("{node} is in service, and its replicas would become unavailable"))
             .hint(format!("run `dfs datanode decommission {node}` first, or revoke it now with --force")));
     }
-    dfs.revoke(client).await?;
+    dfs.admin().revoke(client).await?;
     if !is_restricted(client) && !dfs_s3::keys::list(&dfs).await.is_ok_and(|keys| keys.is_empty()) {
         context.out.warning("the S3 access keys stay valid; if this key was stolen, replace them (`dfs s3 key list`)");
     }
@@ -429,7 +429,8 @@ pub async fn revoke(context: &Context, args: Revoke) -> Result {
 }
 
 async fn is_in_use_or_revoked(dfs: &Dfs, id: NodeId) -> Result<bool> {
-    Ok(dfs.clients().await?.iter().any(|session| session.client == id) || dfs.revoked_keys().await?.contains(&id))
+    Ok(dfs.admin().clients().await?.iter().any(|session| session.client == id)
+        || dfs.admin().revoked_keys().await?.contains(&id))
 }
 
 #[cfg(test)]

@@ -69,7 +69,7 @@ pub async fn run(context: &Context, args: Renew) -> Result {
             continue;
         };
         if unreachable.is_none() {
-            dfs.publish_certificate(renewal.clone()).await.map_err(|error| Failure::from(error).at(&name))?;
+            dfs.admin().publish_certificate(renewal.clone()).await.map_err(|error| Failure::from(error).at(&name))?;
         }
         pki::replace_certificate(&stored.path, &renewal.pem)?;
         renewed.push((stored, renewal.expires));

@@ -197,8 +197,8 @@ pub async fn run(context: &Context, args: Args) -> Result {
 async fn ask_safe_mode(config: &ClusterConfig) -> Result<Option<SafeMode>> {
     let dfs = Dfs::connect(config, Options::default()).await?;
     // A leader that has lost its majority still reports its safe mode, but does not answer this request.
-    groups::promptly(group_of(config), dfs.revoked_keys()).await?;
-    groups::promptly(group_of(config), dfs.safe_mode()).await
+    groups::promptly(group_of(config), dfs.admin().revoked_keys()).await?;
+    groups::promptly(group_of(config), dfs.admin().safe_mode()).await
 }
 
 async fn invite(context: &Context, layout: &Layout, args: &Args, source: Source) -> Result {

@@ -12,7 +12,6 @@ use dfs_cli::layout::Layout;
 use dfs_cli::table::Table;
 use dfs_cli::text::escape;
 use dfs_cli::units::TypedDuration;
-use dfs_client::api::rotation::publish_roots;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::NodeId;
 use dfs_proto::msg::keys::Renewal;
@@ -123,7 +122,7 @@ impl Site<'_> {
         for (stored, pem) in self.sign(&survey.dropped)? {
             // The leader takes the end from the certificate, which may have none.
             let (id, expires) = (stored.certificate.identity.id, stored.certificate.expires.unwrap_or_default());
-            let published = self.dfs.publish_certificate(Renewal { id, expires, pem: pem.clone() }).await;
+            let published = self.dfs.admin().publish_certificate(Renewal { id, expires, pem: pem.clone() }).await;
             published.map_err(|error| Failure::from(error).at(escape(&stored.name)))?;
             replace_certificate(&stored.path, &pem)?;
         }
@@ -195,7 +194,7 @@ impl Site<'_> {
     }
 
     async fn publish(&self, bundle: RootBundle) -> Result {
-        publish_roots(&self.dfs, bundle.clone()).await?;
+        self.dfs.admin().publish_roots(bundle.clone()).await?;
         self.save(&bundle)
     }
 

@@ -18,13 +18,13 @@ fn effect(setting: Setting) -> Option<&'static str> {
 }
 
 pub async fn enable(context: &Context, dfs: &Dfs, dry_run: bool) -> Result {
-    let off = dfs.settings().await?.into_iter().filter(|(_, value)| *value == 0);
+    let off = dfs.admin().settings().await?.into_iter().filter(|(_, value)| *value == 0);
     let off: Vec<_> = off.filter_map(|(setting, _)| Some((setting, effect(setting)?))).collect();
     for (setting, effect) in &off {
         context.out.note(format!("{} {effect}", setting.key()));
     }
     for (setting, _) in off.iter().filter(|_| !dry_run) {
-        dfs.set_setting(*setting, 1).await?;
+        dfs.admin().set_setting(*setting, 1).await?;
     }
     if context.out.json {
         let keys: Vec<_> = off.iter().map(|(setting, _)| setting.key()).collect();

@@ -1,7 +1,6 @@
 //! Further metadata groups.
 
 use anyhow::{Context, Result};
-use dfs_client::api::groups;
 use dfs_client::{ClusterConfig, Dfs, NodeAddr, Options};
 use dfs_proto::Role;
 use dfs_proto::msg::admin::{Liveness, Member};
@@ -30,7 +29,7 @@ impl Group {
 
     pub async fn form(&self) -> Result<()> {
         let members = self.config.namenodes.iter().map(|node| Member { node: node.id, addr: node.addr }).collect();
-        Ok(self.admin.initialize(members, 3, 2).await?)
+        Ok(self.admin.admin().initialize(members, 3, 2).await?)
     }
 
     /// Stops the namenodes and gives them empty directories. Returns the configuration of the first.
@@ -52,7 +51,7 @@ impl Bed {
     }
 
     pub async fn leader_of(&mut self, group: usize) -> Result<&mut Node> {
-        let answers = self.admin(group).each_namenode().await.into_iter();
+        let answers = self.admin(group).admin().each_namenode().await.into_iter();
         let leader = answers.filter(|answer| answer.leader == Some(answer.from)).max_by_key(|answer| answer.term);
         let leader = leader.context("the group has no leader")?.from;
         let mut nodes = self.nodes.iter_mut().chain(self.groups.iter_mut().flat_map(|group| &mut group.nodes));
@@ -85,10 +84,10 @@ impl Bed {
         let mut group = Group { nodes, config, admin: admin.clone() };
         group.start();
         group.form().await?;
-        groups::add(&self.observer, &group.config).await?;
+        self.observer.admin().add_metadata_group(&group.config).await?;
         self.groups.push(group);
         until("the datanodes serve the group", async || {
-            let datanodes = admin.status_any().await?.datanodes;
+            let datanodes = admin.admin().status_any().await?.datanodes;
             Ok(datanodes.iter().filter(|node| node.liveness == Liveness::Live).count() == self.datanodes().len())
         })
         .await?;

@@ -3,8 +3,6 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use dfs_client::api::hadoop::advance_lease;
-use dfs_client::api::leases::sync_leased;
 use dfs_client::{Dfs, InodeId, LeasedFile, NewFile, OpenMode};
 use tokio::time::{Instant, sleep};
 
@@ -64,7 +62,7 @@ impl Log {
     async fn append(&mut self, records: u64) -> Result<()> {
         for _ in 0..records {
             self.file.write(self.acknowledged * 8, self.acknowledged.to_le_bytes().to_vec().into()).await?;
-            sync_leased(&self.file).await?;
+            self.file.sync().await?;
             self.acknowledged += 1;
         }
         Ok(())
@@ -87,7 +85,7 @@ fn hflush_needs_one_entry_per_fifty_calls_and_is_visible_through_every_gateway()
     let run = async {
         let bed = Bed::start(TWO_MOUNTS).await?;
         // The first leader stores the settings before it answers.
-        bed.observer.settings().await?;
+        bed.observer.admin().settings().await?;
         let (gateway, before) = (&bed.observer, log_index(&bed).await?);
         let mut log = Log::create(gateway, "log").await?;
         log.append(1460).await?;
@@ -127,7 +125,7 @@ fn recovering_a_lease_from_a_silent_gateway_returns_every_acknowledged_byte() {
             }
             let recover = async {
                 let attr = match case % 3 {
-                    0 => advance_lease(other, &ROOT, inode, epoch).await?.attr,
+                    0 => other.advance_lease(&ROOT, inode, epoch).await?.attr,
                     _ => other.recover_lease(&ROOT, inode).await?,
                 };
                 ensure!(

@@ -2,7 +2,7 @@
 
 use dfs_client::Options;
 use dfs_client::admin::{KeyInfo, Policy, Quota, Scope, Trash};
-use dfs_client::api::owners::{self, Owner, OwnerChange, Subject};
+use dfs_client::api::owners::{Owner, OwnerChange, Subject};
 use dfs_cluster::acl;
 use dfs_proto::msg::history::Retention;
 use dfs_proto::msg::keys::RESTRICTED_IDS;
@@ -53,12 +53,12 @@ pub async fn in_a_volume_and_in_the_root() -> Result<()> {
 
     let mount = &bed.clients[0].dfs;
     expect_batched(&bed, mount, InodeId::ROOT, "in the root", lives()).await?;
-    bed.observer.take_snapshot(&name("first")).await?;
+    bed.observer.admin().take_snapshot(&name("first")).await?;
     for number in 0..20 {
         create(mount, InodeId::ROOT, &number.to_string()).await?;
     }
     ensure!(mount.read_file(&ROOT, "/.snapshots/first/r99").await? == "f99", "the snapshot has other content");
-    bed.observer.set_trash(Trash { keep_s: 100, min_age_s: 0 }).await?;
+    bed.observer.admin().set_trash(Trash { keep_s: 100, min_age_s: 0 }).await?;
     mount.resolve(&ROOT, "/.trash").await?;
     finish(bed).await
 }
@@ -115,8 +115,8 @@ pub async fn keep_their_quotas() -> Result<()> {
     let bed = Bed::start(TWO_MOUNTS).await?;
     let (mount, top) = (&bed.clients[0].dfs, mkdir(&bed.observer, InodeId::ROOT, "top").await?);
     let (small, large) = (mkdir(&bed.observer, top, "small").await?, mkdir(&bed.observer, top, "large").await?);
-    bed.observer.set_quota(small, Quota { bytes: None, files: Some(30) }).await?;
-    bed.observer.set_quota(large, QUOTA).await?;
+    bed.observer.admin().set_quota(small, Quota { bytes: None, files: Some(30) }).await?;
+    bed.observer.admin().set_quota(large, QUOTA).await?;
     let mut refusals = Vec::new();
     for (dir, number) in [top, large, small].into_iter().flat_map(|dir| (0..40).map(move |number| (dir, number))) {
         refusals.extend(create(mount, dir, &number.to_string()).await.err().map(|error| error.kind));
@@ -138,7 +138,7 @@ pub async fn under_limits_of_owners() -> Result<()> {
     bed.observer.setattr(&ROOT, dir, SetAttr { mode: Some(0o777), ..SetAttr::default() }, None).await?;
     let low = Quota { bytes: Some(40), files: Some(15) };
     for (subject, quota) in [(Subject::EachUser, QUOTA), (Subject::One(Owner::User(3)), low)] {
-        owners::change(&bed.observer, dir, OwnerChange::Set(subject, quota)).await?;
+        bed.observer.admin().change_owner_limits(dir, OwnerChange::Set(subject, quota)).await?;
     }
     // The commits with which a cluster starts must not count.
     create(&bed.observer, InodeId::ROOT, "first").await?;
@@ -162,7 +162,7 @@ pub async fn under_limits_of_owners() -> Result<()> {
         }
     }
     mount.store_all().await?;
-    let report = owners::report(&bed.observer, &ROOT, dir).await?.context("no report")?;
+    let report = bed.observer.owner_report(&ROOT, dir).await?.context("no report")?;
     let used = Vec::from_iter(report.owners[1..4].iter().map(|usage| (usage.bytes, usage.files)));
     ensure!(used == [(3080, 770), (3080, 770), (40, 15)], "{report:?}");
     finish(bed).await
@@ -266,7 +266,7 @@ pub async fn free_the_quota_of_replaced_files() -> Result<()> {
     let mount = &bed.clients[0].dfs;
     for (text, bytes, files) in [("bytes", Some(30), None), ("files", None, Some(10))] {
         let top = mkdir(&bed.observer, InodeId::ROOT, text).await?;
-        bed.observer.set_quota(top, Quota { bytes, files }).await?;
+        bed.observer.admin().set_quota(top, Quota { bytes, files }).await?;
         sleep(IDLE).await;
         let dir = mkdir(mount, top, "dir").await?;
         for number in 0..40 {
@@ -281,10 +281,10 @@ pub async fn free_the_quota_of_replaced_files() -> Result<()> {
 async fn volume(bed: &Bed) -> Result<(Dfs, InodeId)> {
     let admin = &bed.observer;
     let dir = mkdir(admin, InodeId::ROOT, "volume").await?;
-    admin.set_quota(dir, QUOTA).await?;
+    admin.admin().set_quota(dir, QUOTA).await?;
     // A policy needs datanodes, for which a write waits.
     create(admin, InodeId::ROOT, "first").await?;
-    admin.set_policy(dir, Policy { replication: Some(2), ..Policy::default() }).await?;
+    admin.admin().set_policy(dir, Policy { replication: Some(2), ..Policy::default() }).await?;
     admin
         .set_xattr(&ROOT, dir, &XattrName::new(acl::DEFAULT)?, XattrValue::new(acl::shared_with(5))?, XattrMode::Set)
         .await?;
@@ -292,22 +292,14 @@ async fn volume(bed: &Bed) -> Result<(Dfs, InodeId)> {
 }
 
 pub async fn subtree_mount(bed: &Bed, machine: u64, dir: InodeId, path: &str) -> Result<Dfs> {
-    let admin = &bed.observer;
+    let admin = bed.observer.admin();
     // Each directory gets a key of its own.
     let key = RESTRICTED_IDS.start + dir.0 % (RESTRICTED_IDS.start - 1);
     let (scope, name, subtree_path) =
         (Scope { subtree: Some(dir), ..Scope::default() }, format!("pod{key}"), path.into());
-    admin
-        .register_key(KeyInfo {
-            id: NodeId(key),
-            name,
-            role: Role::Client,
-            scope,
-            subtree_path,
-            expires: None,
-            temporary: false,
-        })
-        .await?;
+    let info =
+        KeyInfo { id: NodeId(key), name, role: Role::Client, scope, subtree_path, expires: None, temporary: false };
+    admin.register_key(info).await?;
     bed.client_with(machine, key, Options { cache_metadata: true, write_behind: true, ..Options::default() }).await
 }
 
@@ -322,7 +314,7 @@ async fn expect_batched(bed: &Bed, mount: &Dfs, dir: InodeId, what: &str, change
 }
 
 async fn finish(bed: Bed) -> Result<()> {
-    let report = bed.observer.fsck(InodeId::ROOT).await?;
+    let report = bed.observer.admin().fsck(InodeId::ROOT).await?;
     ensure!(report.problems.iter().all(|problem| problem.kind != ProblemKind::Inconsistent), "{report:?}");
     bed.stop().await
 }

@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use dfs_client::admin::{Policy, Setting};
 use dfs_client::api::history::feed::tree::TreeChanges;
-use dfs_client::api::history::protection::{self, ProtectionChange};
+use dfs_client::api::history::protection::ProtectionChange;
 use dfs_client::history::Retention;
 use dfs_client::{Dfs, ErrorKind, InodeId, RenameMode};
 use dfs_trees::mirror::{Mirror, Mode, Site};
@@ -36,7 +36,7 @@ fn a_diff_and_a_restore_cover_both_groups() {
         let then = dfs.snapshot_directory(&ROOT, top, &name("s")).await?.root();
         ensure!(diff(dfs, then, top).await?.is_empty());
         let mount = bed.client(5, true, true).await?;
-        dfs_client::api::history::declare_mount(&mount, true);
+        mount.declare_mount(true);
         let unflushed = mount.open_file(&ROOT, INSIDE, dfs_client::OpenMode::WRITE).await?;
         unflushed.write(0, "changed".into()).await?;
         ensure!(diff(dfs, then, top).await? == ["Changed j/d/in"]);
@@ -71,7 +71,7 @@ fn a_restore_removes_no_junction_and_adds_one_only_for_an_administrator() {
         for (source, path) in [(then, "/top"), (old, "/top/j")] {
             restore::prepare_restore(dfs, &ROOT, source, path.as_bytes()).await?.run().await?;
             ensure!(dfs.read_file(&ROOT, INSIDE).await? == INSIDE);
-            ensure!(dfs_client::api::junctions::is_junction(dfs, dfs.resolve(&ROOT, "/top/j").await?.inode));
+            ensure!(dfs.is_junction(dfs.resolve(&ROOT, "/top/j").await?.inode));
             ensure!(names_junction(restore::prepare_restore(dfs, &ROOT, then, b"/top/j/nested").await));
             dfs.remove_tree(&ROOT, top, &name("j")).await?;
         }
@@ -96,7 +96,7 @@ fn a_closed_directory_above_a_junction_hides_its_snapshots() {
         let taken = dfs.snapshot_directory(&ROOT, junction, &name("s")).await?;
         ensure!(taken.path == b"/top/j");
         ensure!(paths(dfs, dfs.resolve(&ROOT, "/top/j/.snapshots").await?.inode).await? == ["", "s", "s/d", "s/d/in"]);
-        protection::change(dfs, &ROOT, ProtectionChange::Hold { snapshot: (junction, taken.id), name: "h".into() })
+        dfs.change_protection(&ROOT, ProtectionChange::Hold { snapshot: (junction, taken.id), name: "h".into() })
             .await?;
         dfs.set_schedule(&ROOT, junction, Retention { weekly: 1, ..Retention::default() }).await?;
         // The user still reaches the group.
@@ -120,7 +120,7 @@ fn a_closed_directory_above_a_junction_hides_its_snapshots() {
 #[test]
 fn a_mirror_and_the_feed_work_in_a_junction() {
     run(async |_, dfs, _, junction| {
-        dfs.set_setting(Setting::ChangeFeedHours, 1).await?;
+        dfs.admin().set_setting(Setting::ChangeFeedHours, 1).await?;
         let mut feed = TreeChanges::open(dfs, &ROOT, junction, None).await?;
         dfs.mkdir_all(&ROOT, "/top/j/new", 0o755).await?;
         ensure!(feed.try_next().await?.is_some_and(|change| change.path == b"new"));
@@ -172,7 +172,7 @@ fn a_mirror_compares_the_parents_on_both_sides_of_a_junction() {
 fn root_restores_a_removed_junction_from_its_own_snapshot() {
     run(async |_, dfs, top, junction| {
         let policy = |replicas| Policy { replication: Some(replicas), ..Policy::default() };
-        dfs.set_policy(junction, policy(3)).await?;
+        dfs.admin().set_policy(junction, policy(3)).await?;
         let then = dfs.snapshot_directory(&ROOT, junction, &name("s")).await?.root();
         dfs.remove_tree(&ROOT, top, &name("j")).await?;
         let listed = dfs.list_snapshots(&ROOT, None).await?;
@@ -183,7 +183,7 @@ fn root_restores_a_removed_junction_from_its_own_snapshot() {
         ensure!(versions::snapshots_covering(dfs, &USER, b"/top/j").await?.is_empty());
         restore::prepare_restore(dfs, &ROOT, then, b"/top/j").await?.run().await?;
         ensure!(dfs.read_file(&ROOT, INSIDE).await? == INSIDE);
-        dfs.set_policy(top, policy(1)).await?;
+        dfs.admin().set_policy(top, policy(1)).await?;
         ensure!(dfs.effective_policy(new).await?.policy == policy(3));
         Ok(())
     });

@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use dfs_client::api::losses::{abandon_pending, loss_summary, lost_changes, serve_mount};
-use dfs_client::api::restart::{self, SavedClient, SavedHandle};
-use dfs_client::api::{activity, groups};
+use dfs_client::api::restart::{SavedClient, SavedHandle};
 use dfs_client::{
     Dfs, ErrorKind, InodeId, LockClaim, LockMode, LockOwner, LockRange, LockSpace, MountInfo, OpenMode, Options,
 };
@@ -23,7 +21,7 @@ fn options() -> Options {
 }
 
 fn as_mount(dfs: &Dfs) {
-    serve_mount(dfs, MountInfo { root: InodeId::ROOT, mountpoint: "/mnt".into(), recovery: None, lock_owners: None });
+    dfs.serve_mount(MountInfo { root: InodeId::ROOT, mountpoint: "/mnt".into(), recovery: None, lock_owners: None });
 }
 
 #[test]
@@ -63,12 +61,12 @@ fn a_hand_over_and_a_shutdown_cover_every_group() {
         ensure!(kind(old.lock(old.lock_session().await?, inode, CLAIM).await) == Some(ErrorKind::InvalidArgument));
         old.lock(session, inode, CLAIM).await?;
         file.write(0, "before, ".into()).await?;
-        let state = serde_json::to_vec(&(restart::save(&old).await?, restart::save_handle(&file)))?;
+        let state = serde_json::to_vec(&(old.save_client().await?, file.save_handle()))?;
         part(bed, &[ip(3, 5)], &[bed.machines(), vec![bed.groups[0].nodes[0].ip]].concat(), true, true);
 
         let new = bed.client_with(6, 205, options()).await?;
         let (client, handle): (SavedClient, SavedHandle) = serde_json::from_slice(&state)?;
-        let file = restart::restore(&new, client, || restart::restore_handle(&new, handle))?;
+        let file = new.restore_client(client, || new.restore_handle(handle))?;
         tokio::time::sleep(Duration::from_secs(40)).await;
         let rival = admin.lock_session_for(inode).await?;
         ensure!(
@@ -89,7 +87,7 @@ fn a_silent_group_fills_only_its_share_of_the_write_buffer_and_its_loss_is_repor
         let options = Options { dirty_max_bytes: 8 << 20, op_deadline: Duration::from_secs(3), ..Options::default() };
         let dfs = bed.client_with(5, 205, options).await?;
         as_mount(&dfs);
-        activity::track(&dfs);
+        dfs.track_activity();
         let file = dfs.open_file(&ROOT, INSIDE, OpenMode::WRITE).await?;
         bed.groups[0].stop().await?;
         let mut buffered = 0;
@@ -98,9 +96,9 @@ fn a_silent_group_fills_only_its_share_of_the_write_buffer_and_its_loss_is_repor
         }
         ensure!(buffered == 3);
         dfs.write_file(&ROOT, "/top/out", vec![2; 2 << 20].into()).await?;
-        ensure!(activity::has_pending(&dfs) && dfs.store_all().await.is_err());
-        abandon_pending(&dfs).await;
-        ensure!(loss_summary(&dfs).is_some_and(|text| text.starts_with("1 acknowledged change")));
+        ensure!(dfs.has_pending_changes() && dfs.store_all().await.is_err());
+        dfs.abandon_pending_changes().await;
+        ensure!(dfs.loss_summary().is_some_and(|text| text.starts_with("1 acknowledged change")));
         let reported = dfs.store_all().await;
         ensure!(reported.as_ref().is_err_and(|error| error.message.contains("/mnt/top/j/d/in")), "{reported:?}");
         Ok(())
@@ -118,7 +116,7 @@ fn a_removal_waits_until_the_copy_in_another_group_is_stored() {
         read(&dfs, top, "out").await?;
         create(&dfs, target, "out").await?;
         dfs.unlink(&ROOT, top, &name("out")).await?;
-        abandon_pending(&dfs).await;
+        dfs.abandon_pending_changes().await;
         ensure!(read(admin, target, "out").await? == "out", "the copy is incomplete");
         Ok(())
     });
@@ -132,7 +130,7 @@ fn a_source_stays_until_the_loss_of_its_copy_in_another_group_is_cleared() {
         read(&dfs, top, "out").await?;
         let copy = dfs.create_file(&ROOT, "/top/j/out").await?;
         copy.write(0, "copy".into()).await?;
-        abandon_pending(&dfs).await;
+        dfs.abandon_pending_changes().await;
         // Another program takes the error.
         ensure!(dfs.store_all().await.is_err());
         // This advances virtual time, so that the lock file below is newer than the loss.
@@ -141,8 +139,8 @@ fn a_source_stays_until_the_loss_of_its_copy_in_another_group_is_cleared() {
         create(&dfs, top, "lock").await?;
         dfs.unlink(&ROOT, top, &name("lock")).await?;
 
-        for (_, group) in groups::handles(admin).await? {
-            lost_changes(&group, true).await?;
+        for (_, group) in admin.group_handles().await? {
+            group.admin().lost_changes(true).await?;
         }
         Ok(dfs.unlink(&ROOT, top, &name("out")).await.map(drop)?)
     });
@@ -171,7 +169,7 @@ fn a_silent_group_stops_only_the_removal_of_files_that_were_read() {
         let copy = dfs.create_file(&ROOT, "/top/j/out").await?;
         bed.groups[0].stop().await?;
         copy.write(0, "copy".into()).await?;
-        ensure!(dfs_client::api::history::available_snapshots(&dfs).await?.1.is_err());
+        ensure!(dfs.available_snapshots().await?.1.is_err());
         create(&dfs, top, "lock").await?;
         dfs.unlink(&ROOT, top, &name("lock")).await?;
         ensure!(dfs.unlink(&ROOT, top, &name("out")).await.is_err(), "the source was removed");

@@ -2,9 +2,6 @@
 
 use anyhow::{Result, ensure};
 use dfs_client::admin::{KeyInfo, Scope, Trash, Users};
-use dfs_client::api::groups;
-use dfs_client::api::history::subtree_trash;
-use dfs_client::api::leader::ask_leader;
 use dfs_client::{Dfs, ErrorKind, InodeId, NodeId, Options, RenameMode};
 use dfs_proto::Role;
 use dfs_proto::msg::keys::RESTRICTED_IDS;
@@ -27,7 +24,7 @@ async fn clients(bed: &Bed, scopes: &[Scope]) -> Result<Vec<Dfs>> {
         let (name, subtree_path) = (id.to_string(), String::new());
         let key =
             KeyInfo { id: NodeId(id), name, role: Role::Client, scope, subtree_path, expires: None, temporary: false };
-        bed.observer.register_key(key).await?;
+        bed.observer.admin().register_key(key).await?;
         all.push(bed.client_with(5, id, Options::default()).await?);
     }
     Ok(all)
@@ -60,30 +57,30 @@ fn keys_follow_the_permissions_and_the_place_of_a_junction() {
         ensure!(reaching(&keys, file).await? == [0, 1, 2, 4, 5]);
         ensure!(reaching(&keys, junction).await? == [0, 1, 4, 5]);
         ensure!(reaching(&keys, top).await? == [0, 4, 5]);
-        ensure!(groups::handles(&keys[3]).await?.len() == 1);
+        ensure!(keys[3].group_handles().await?.len() == 1);
         ensure!(reaching(&keys, add(admin, other, "k").await?).await? == [3, 4, 5]);
         ensure!(keys[1].read_dir(&ROOT, junction, 0, 1, false).await?.parent == junction);
         for dfs in &keys {
-            let listed = groups::handle_at(dfs, file).await?.read_dir(&ROOT, InodeId::ROOT, 0, 9, true).await;
+            let listed = dfs.group_handle_at(file).await?.read_dir(&ROOT, InodeId::ROOT, 0, 9, true).await;
             ensure!(kind(listed) == Some(ErrorKind::AccessDenied));
         }
-        let first = groups::handle_at(&keys[4], top).await?;
+        let first = keys[4].group_handle_at(top).await?;
         ensure!(kind(move_junction(&first, top, other).await) == Some(ErrorKind::NotPermitted));
 
         admin.snapshot_directory(&ROOT, junction, &name("own")).await?;
-        let second = groups::handle_at(&keys[4], file).await?;
+        let second = keys[4].group_handle_at(file).await?;
         ensure!(second.list_snapshots(&ROOT, None).await?.len() == 1);
         chmod(admin, top, 0o700).await?;
         ensure!(reaching(&keys, file).await? == [0, 1, 2]);
         ensure!(second.list_snapshots(&ROOT, None).await?.is_empty());
 
-        admin.set_trash(Trash { keep_s: 3600, min_age_s: 0 }).await?;
+        admin.admin().set_trash(Trash { keep_s: 3600, min_age_s: 0 }).await?;
         admin.write_file(&ROOT, "/top/j/gone", "gone".into()).await?;
         admin.unlink(&ROOT, junction, &name("gone")).await?;
         move_junction(admin, top, other).await?;
         ensure!(reaching(&keys, file).await? == [1, 2, 3, 4, 5]);
         for (dfs, expected) in keys.iter().zip([0, 1, 0, 1, 0, 0]) {
-            ensure!(subtree_trash(&groups::handle_at(dfs, file).await?, &ROOT).await?.len() == expected);
+            ensure!(dfs.group_handle_at(file).await?.subtree_trash(&ROOT).await?.len() == expected);
         }
 
         // A silent group prevents no change above its junction, and does not use its old copy after a restart.
@@ -133,7 +130,7 @@ fn a_key_reads_a_part_of_a_snapshot_only_through_the_directory_of_that_snapshot(
         let earlier = take(top, "earlier").await?;
         let keys = clients(bed, &[subtree(top), subtree(junction), subtree(other), ONE_USER]).await?;
         ensure!(reaching(&keys, earlier).await? == [3]);
-        ask_leader(admin, MetaRequest::OpenHistory { key: FIRST_KEY }).await?;
+        admin.ask_leader(MetaRequest::OpenHistory { key: FIRST_KEY }).await?;
         ensure!(reaching(&keys, earlier).await? == [0, 3]);
         ensure!(reaching(&keys, take(InodeId::ROOT, "whole").await?).await?.is_empty());
 

@@ -1,7 +1,6 @@
 //! Mirrors random trees between a cluster with junctions and one without.
 
 use anyhow::{Context, Result};
-use dfs_client::api::junctions;
 use dfs_client::{Dfs, FileKind, Name};
 use dfs_cluster::Dice;
 
@@ -39,7 +38,7 @@ async fn random_trees() -> Result<()> {
             Err(error) if is_conflict(&error.to_string()) => {
                 println!("round {round}: {error}");
                 pair.check_copy().await?;
-                for junction in junctions::below(east, &ROOT, east.resolve(&ROOT, TREE).await?.inode).await? {
+                for junction in east.list_junctions_below(&ROOT, east.resolve(&ROOT, TREE).await?.inode).await? {
                     let (parent, name) = east.parent_and_name(&ROOT, at(str::from_utf8(&junction.path)?)).await?;
                     east.remove_tree(&ROOT, parent, &name).await?;
                 }

@@ -6,8 +6,6 @@ use std::sync::atomic::AtomicU64;
 use std::task::Poll;
 
 use anyhow::{Context, Result, ensure};
-use dfs_client::api::junctions;
-use dfs_client::api::restart::close_session;
 use dfs_client::{Dfs, InodeId};
 use dfs_trees::mirror::{Kind, Mirror, Mode, Records, Role, Site};
 
@@ -101,10 +99,10 @@ impl<'a> Pair<'a> {
         if outcome.is_none() {
             // The buffered writes and the lock end with the session.
             let heir = self.target.client_with(51, 250, Default::default()).await?;
-            close_session(&heir, to.lock_session().await?).await?;
-            if let Some(junction) = junctions::list(&heir).await?.first() {
+            heir.close_crashed_session(to.lock_session().await?).await?;
+            if let Some(junction) = heir.list_junctions().await?.first() {
                 let heir = self.target.group_client(250, Default::default()).await?;
-                close_session(&heir, to.lock_session_for(junction.target).await?).await?;
+                heir.close_crashed_session(to.lock_session_for(junction.target).await?).await?;
                 heir.shutdown().await?;
             }
             heir.shutdown().await?;

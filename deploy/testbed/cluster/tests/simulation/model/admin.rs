@@ -31,14 +31,14 @@ impl User {
 
     pub async fn configure_trash(&self) -> Result<()> {
         let keep_s = if self.has_trash { TRASH_RETENTION.as_secs() } else { 0 };
-        Ok(self.admin.set_trash(Trash { keep_s, min_age_s: 0 }).await?)
+        Ok(self.admin.admin().set_trash(Trash { keep_s, min_age_s: 0 }).await?)
     }
 
     pub async fn set_policy(&mut self, directory: usize, policy: Policy) -> Result<()> {
         info!("  {} gets {policy:?}", top(directory));
         self.retry(async || {
             let inode = self.admin.resolve(&ROOT, top(directory)).await?.inode;
-            Ok(self.admin.set_policy(inode, policy.clone()).await?)
+            Ok(self.admin.admin().set_policy(inode, policy.clone()).await?)
         })
         .await?;
         self.state.policies[directory] = policy;
@@ -70,7 +70,7 @@ impl User {
         let admin = self.admin.clone();
         let inode = self.retry(async || Ok(admin.resolve(&ROOT, top(directory)).await?.inode)).await?;
         let limit = async |bytes: u64| {
-            anyhow::Ok(admin.set_quota(inode, Quota { bytes: Some(bytes), files: Some(1000) }).await?)
+            anyhow::Ok(admin.admin().set_quota(inode, Quota { bytes: Some(bytes), files: Some(1000) }).await?)
         };
         self.retry(async || limit(1 << 30).await).await?;
         if self.excuse != Excuse::None || !self.state.tree.uncertain.is_empty() {
@@ -107,7 +107,7 @@ impl User {
         let inode = admin.mkdir_all(&ROOT, &path, 0o755).await?.inode;
         admin.setattr(&ROOT, inode, SetAttr { uid: Some(owner.uid), ..SetAttr::default() }, None).await?;
         let quota = Quota { bytes: Some(len), files: None };
-        admin.set_quota(inode, quota).await?;
+        admin.admin().set_quota(inode, quota).await?;
         admin.write_file(&ROOT, format!("{path}/file"), content(0, len as usize)).await?;
         let snapshot = admin.snapshot_directory(&owner, inode, &name("counted")).await?;
         admin.remove_tree_with(&ROOT, parent, &own, options).await?;
@@ -123,7 +123,7 @@ impl User {
 
     pub async fn take_snapshot(&mut self) -> Result<()> {
         let label = format!("s{:03}", self.number);
-        self.retry(async || match self.admin.take_snapshot(&name(&label)).await {
+        self.retry(async || match self.admin.admin().take_snapshot(&name(&label)).await {
             Err(error) if error.kind != ErrorKind::Exists => Err(error.into()),
             _ => Ok(()),
         })
@@ -140,7 +140,7 @@ impl User {
         let Some(label) = snapshots.keys().nth(position % snapshots.len().max(1)).cloned() else { return Ok(()) };
         info!("  removing snapshot {label}");
         snapshots.remove(&label);
-        self.retry(async || match self.admin.remove_snapshot(&name(&label)).await {
+        self.retry(async || match self.admin.admin().remove_snapshot(&name(&label)).await {
             Err(error) if error.kind != ErrorKind::NotFound => Err(error.into()),
             _ => Ok(()),
         })
@@ -162,7 +162,7 @@ impl User {
         let Some(position) = position.checked_rem(self.backups.len()) else { return Ok(()) };
         let backup = self.backups.remove(position);
         info!("  removing backup {}", backup.name);
-        self.retry(async || Ok(self.admin.remove_backup(&backup.name).await?)).await
+        self.retry(async || Ok(self.admin.admin().remove_backup(&backup.name).await?)).await
     }
 
     pub async fn remove_snapshots_and_backups(&mut self) -> Result<()> {

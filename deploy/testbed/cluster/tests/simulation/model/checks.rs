@@ -83,7 +83,7 @@ impl World {
 
     /// Counts background features by their results, because a request for them may have no effect.
     async fn note_background_work(&mut self, layout: &Layout) -> Result<()> {
-        let status = self.bed.observer.status_any().await?;
+        let status = self.bed.observer.admin().status_any().await?;
         let now = (status.term, status.compaction.done, status.balance.moved_chunks);
         let before =
             Some(std::mem::replace(&mut self.counted, now)).filter(|before| before.0 == now.0).unwrap_or_default();
@@ -104,7 +104,7 @@ impl World {
 pub async fn nothing_is_left(bed: &Bed) -> Result<()> {
     let admin = &bed.observer;
     let is_empty = async || {
-        let (status, stripes) = (admin.status_any().await?, admin.stripe_status().await?.counts);
+        let (status, stripes) = (admin.admin().status_any().await?, admin.admin().stripe_status().await?.counts);
         let counts = status.counts;
         ensure!(counts.files + counts.mapped_bytes + counts.chunks + status.kept_bytes == 0, "{counts:?} {stripes:?}");
         ensure!(stripes == StripeCounts::default(), "{stripes:?}");

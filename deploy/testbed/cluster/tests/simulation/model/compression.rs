@@ -5,7 +5,6 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use anyhow::{Result, bail, ensure};
-use dfs_client::api::leader::ask_leader;
 use dfs_proto::msg::compression::{CompressionReply, CompressionRequest};
 
 use super::World;
@@ -30,7 +29,7 @@ impl World {
             for replica in Replicas::list(&self.bed)?.0 {
                 sizes.extend(stored_range(&File::open(replica.path)?)?.map(|range| range.end - range.start));
             }
-            let reply = ask_leader(&self.bed.observer, CompressionRequest::Total).await?;
+            let reply = self.bed.observer.ask_leader(CompressionRequest::Total).await?;
             let CompressionReply::Total(saving) = reply else { bail!("{reply:?}") };
             ensure!(saving.stored_bytes == sizes.iter().sum::<u64>(), "{saving:?}, but the disks have {sizes:?}");
             Ok(sizes.len())

@@ -1,7 +1,6 @@
 //! A mount dies with synced changes in its session's journal, and with a lock and a nameless file that its successor keeps.
 
 use anyhow::{Result, ensure};
-use dfs_client::api::{restart, temporary};
 use dfs_client::{Caller, ErrorKind, InodeId, NewFile, OpenMode, Options};
 
 use super::World;
@@ -24,7 +23,7 @@ impl World {
         let locked = saver.files["locked"].1.inode;
         saver.dfs.lock(session, locked, CLAIM).await?;
         let nameless =
-            temporary::create(&saver.dfs, &Caller::ROOT, InodeId::ROOT, NewFile::default(), OpenMode::WRITE).await?;
+            saver.dfs.create_temporary(&Caller::ROOT, InodeId::ROOT, NewFile::default(), OpenMode::WRITE).await?;
         nameless.write(0, "nameless".into()).await?;
         nameless.sync().await?;
         // No removals, which would put files into the model's trash.
@@ -37,10 +36,10 @@ impl World {
 
         let new = self.bed.client_with(MACHINE + 1, KEY, options()).await?;
         saver.dfs = new.clone();
-        let held = restart::hold_files(&new, vec![nameless.inode()]).await;
-        restart::inherit_locks(&new, session, &[]).await?;
-        restart::close_session(&new, session).await?;
-        let kept = restart::reopen(&new, &Caller::ROOT, nameless.inode(), OpenMode::READ).await?;
+        let held = new.hold_files_open(vec![nameless.inode()]).await;
+        new.inherit_locks(session, &[]).await?;
+        new.close_crashed_session(session).await?;
+        let kept = new.reopen(&Caller::ROOT, nameless.inode(), OpenMode::READ).await?;
         ensure!(kept.read(0, 9).await? == "nameless", "a nameless file has changed in a crash");
         drop((kept, held));
         saver.check(&admin).await?;

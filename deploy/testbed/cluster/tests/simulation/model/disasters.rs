@@ -89,7 +89,7 @@ impl World {
         }
         eventually(async || self.files_are_redundant(failed).await).await.context("check `survivors`")?;
         for node in failed {
-            eventually(async || Ok(self.bed.observer.accept_loss(Some(*node)).await?)).await?;
+            eventually(async || Ok(self.bed.observer.admin().accept_loss(Some(*node)).await?)).await?;
         }
         self.user.empty_trash().await?;
         eventually(async || health::is_healthy(&self.bed.observer).await).await.context("check `health`")?;
@@ -125,7 +125,7 @@ impl World {
             self.restore(backup, dice).await.with_context(|| format!("restore backup {}", backup.name))?;
             self.user.exercised.push(Feature::Restores);
             self.user.state = backup.state.clone();
-            let listed = self.bed.observer.backups().await?.list;
+            let listed = self.bed.observer.admin().backups().await?.list;
             for older in names.iter().take_while(|name| **name != backup.name) {
                 ensure!(
                     listed.iter().any(|pin| pin.name == *older),
@@ -145,7 +145,7 @@ impl World {
     }
 
     pub async fn may_leave_safe_mode(&self) -> Result<()> {
-        let admin = &self.bed.observer;
+        let admin = self.bed.observer.admin();
         let state = admin.safe_mode().await?.context("the cluster is not in safe mode")?;
         ensure!(state.unreported.is_empty(), "{state:?}");
         let report = admin.fsck(InodeId::ROOT).await?;
@@ -155,7 +155,7 @@ impl World {
     }
 
     pub async fn leave_safe_mode(&mut self) -> Result<()> {
-        let admin = &self.bed.observer;
+        let admin = self.bed.observer.admin();
         info!("  leaving safe mode");
         admin.leave_safe_mode().await?;
         // The operator repeats the administrative changes since the backup.

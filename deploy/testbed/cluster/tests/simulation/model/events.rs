@@ -43,7 +43,7 @@ impl World {
                 self.crowded = Some(victim);
             }
             Event::Decommission => {
-                self.bed.observer.change_admin_state(node, AdminStateChange::Decommission, false).await?;
+                self.bed.observer.admin().change_admin_state(node, AdminStateChange::Decommission, false).await?;
                 self.decommissioning = Some(node);
             }
             Event::Wipe => self.wipe(victim).await?,
@@ -60,7 +60,7 @@ impl World {
 
     pub async fn finish_events(&mut self) -> Result<()> {
         self.return_or_retire_disk().await?;
-        let admin = &self.bed.observer;
+        let admin = self.bed.observer.admin();
         if let Some(node) = self.decommissioning.take() {
             let is_done = async || {
                 let status = admin.status_any().await?;
@@ -172,7 +172,8 @@ impl World {
 
     /// Background work has either finished, or the status says why not.
     async fn stalls_are_explained(&self) -> Result<()> {
-        let (status, stripes) = (self.bed.observer.status_any().await?, self.bed.observer.stripe_status().await?);
+        let (status, stripes) =
+            (self.bed.observer.admin().status_any().await?, self.bed.observer.admin().stripe_status().await?);
         let (waits, counts) = (&status.repair.waits, stripes.counts);
         ensure!(status.chunks.under_replicated == 0 || !waits.is_empty(), "repair: {:?}", status.chunks);
         let names_stripes = waits.iter().any(|(reason, _)| reason.contains("stripes"));
@@ -192,7 +193,8 @@ impl World {
         let node = &self.bed.nodes[index];
         for disk in &node.disks {
             let request = Manage::ReplaceVolume { path: disk.volume().display().to_string() };
-            eventually(async || Ok(self.bed.observer.manage(node.data_address(), request.clone()).await?)).await?;
+            eventually(async || Ok(self.bed.observer.admin().manage(node.data_address(), request.clone()).await?))
+                .await?;
         }
         sleep(SPACE_DELAY).await;
         self.user.exercised.push(Feature::Wipes);
@@ -217,7 +219,7 @@ impl World {
 
     /// Also waits until the leader knows every datanode and its classes.
     pub async fn label_disks(&self) -> Result<()> {
-        let admin = &self.bed.observer;
+        let admin = self.bed.observer.admin();
         eventually(async || {
             for node in &self.bed.nodes {
                 for disk in &node.disks {

@@ -2,7 +2,6 @@
 
 use anyhow::{Result, ensure};
 use dfs_client::OpenMode;
-use dfs_client::api::clients;
 use dfs_proto::msg::clients::PendingChanges;
 
 use super::hand_over::CLAIM;
@@ -25,11 +24,11 @@ impl World {
         ensure!(client.test_lock(inode, rival).await?.is_none(), "the file is already locked");
         client.lock(session, inode, CLAIM).await?;
         ensure!(client.test_lock(inode, rival).await?.is_some(), "a cached lock test hides the lock");
-        let listed = clients::locks(&admin, Some(inode)).await?.locks;
+        let listed = admin.admin().locks(Some(inode)).await?.locks;
         ensure!(matches!(&listed[..], [lock] if (lock.session, lock.claim) == (session, CLAIM)), "{listed:?}");
 
         handle.write(before.bytes.len() as u64, added.clone()).await?;
-        let eviction = clients::evict(&admin, session).await?;
+        let eviction = admin.admin().evict(session).await?;
         ensure!(eviction.changes == PendingChanges::Stored && eviction.has_ended, "{eviction:?}");
         ensure!(!client.holds_session(session).await?, "the client still relies on its locks");
         ensure!(admin.test_lock(inode, CLAIM).await?.is_none(), "the lock has outlived its session");

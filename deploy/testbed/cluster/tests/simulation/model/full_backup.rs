@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 
 use anyhow::{Context, Result, ensure};
 use dfs_backup::{Config, Depth, Identity, Location, Lock, Pinned, Progress, Repository, Seed, SigningSecret};
-use dfs_client::api::leader::ask_leader;
 use dfs_cluster::Dice;
 use dfs_namenode::backup::KeyPolicy;
 use dfs_proto::ErrorKind;
@@ -120,9 +119,10 @@ impl World {
         self.user.exercised.push(Feature::FullBackups);
         self.label_disks().await?;
         for group in &self.bed.groups {
-            let has_reports = async || Ok(group.admin.safe_mode().await?.is_some_and(|it| it.unreported.is_empty()));
+            let has_reports =
+                async || Ok(group.admin.admin().safe_mode().await?.is_some_and(|it| it.unreported.is_empty()));
             until("the datanodes have reported to the restored group", has_reports).await?;
-            group.admin.leave_safe_mode().await?;
+            group.admin.admin().leave_safe_mode().await?;
         }
         self.confirm_keys().await.context("check `backups`")?;
         self.junction = junction;
@@ -138,10 +138,10 @@ impl World {
 
     async fn confirm_keys(&self) -> Result<()> {
         let client = self.bed.client(99, false, false).await?;
-        let refusal = client.revoked_keys().await.err().map(|error| error.kind);
+        let refusal = client.admin().revoked_keys().await.err().map(|error| error.kind);
         ensure!(refusal == Some(ErrorKind::Forbidden), "an unconfirmed key had the error {refusal:?}");
         let request = MetaRequest::ConfirmKeys(ConfirmedKeys::ALL);
-        eventually(async || Ok(ask_leader(&self.bed.observer, request.clone()).await?)).await?;
+        eventually(async || Ok(self.bed.observer.ask_leader(request.clone()).await?)).await?;
         Ok(client.shutdown().await?)
     }
 }

@@ -6,8 +6,6 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use dfs_client::api::leader::ask_leader;
-use dfs_client::api::{groups, junctions};
 use dfs_client::{Dfs, RemoveOptions, RenameMode};
 use dfs_proto::InodeId;
 use dfs_proto::msg::calls;
@@ -49,7 +47,7 @@ impl World {
         }
         // A move refuses a mirrored tree, and waits for the mounts that may return with changes.
         let (admin, path) = (self.user.admin.clone(), format!("/{JUNCTION}"));
-        let unsettled = ask_leader(&admin, calls::UnsettledMounts).await?;
+        let unsettled = admin.ask_leader(calls::UnsettledMounts).await?;
         let is_moved = self.second_site.is_none() && unsettled == 0;
         match is_moved {
             true => _ = admin.mkdir_all(&ROOT, &path, 0o777).await?,
@@ -96,8 +94,9 @@ impl World {
     pub async fn check_junction(&mut self) -> Result<()> {
         let Some(model) = self.junction.take() else { return Ok(()) };
         let (second, dfs) = (self.bed.groups[0].admin.clone(), &self.user.admin);
-        until("group 1 is repaired", async || Ok(second.fsck(InodeId::ROOT).await?.problems_total == 0)).await?;
-        ensure!(second.settings().await? == dfs.settings().await?, "the settings differ");
+        until("group 1 is repaired", async || Ok(second.admin().fsck(InodeId::ROOT).await?.problems_total == 0))
+            .await?;
+        ensure!(second.admin().settings().await? == dfs.admin().settings().await?, "the settings differ");
         compare(dfs, "", &model.files).await?;
         for label in self.user.state.snapshots.keys() {
             if let Some(Some(files)) = model.snapshots.get(label) {
@@ -107,7 +106,8 @@ impl World {
         dfs.remove_tree_with(&ROOT, InodeId::ROOT, &name(JUNCTION), RemoveOptions { skip_trash: true, wait: true })
             .await?;
         self.remove_traces_of_junction().await?;
-        until("group 1 has freed its chunks", async || Ok(second.status_any().await?.counts.chunks == 0)).await?;
+        until("group 1 has freed its chunks", async || Ok(second.admin().status_any().await?.counts.chunks == 0))
+            .await?;
         self.user.exercised.push(Feature::Groups);
         Ok(())
     }
@@ -119,8 +119,11 @@ impl World {
         }
         let (dfs, group) = (&self.bed.observer, GroupId::new(1).context("no group")?);
         // This gives up the group's metadata backups.
-        until("group 1 is removed", async || Ok(groups::remove(dfs, group, true).await.map(|()| true)?)).await?;
-        ensure!(groups::removed(dfs).await? == [group], "group 0 has not recorded the removal");
+        until("group 1 is removed", async || {
+            Ok(dfs.admin().remove_metadata_group(group, true).await.map(|()| true)?)
+        })
+        .await?;
+        ensure!(dfs.removed_groups().await? == [group], "group 0 has not recorded the removal");
         super::checks::nothing_is_left(&self.bed).await
     }
 
@@ -131,13 +134,13 @@ impl World {
         }
         let dfs = self.bed.observer.clone();
         for snapshot in dfs.list_snapshots(&ROOT, Some(InodeId::ROOT)).await? {
-            if !junctions::below(&dfs, &ROOT, snapshot.root()).await?.is_empty() {
+            if !dfs.list_junctions_below(&ROOT, snapshot.root()).await?.is_empty() {
                 dfs.delete_snapshot(&ROOT, &snapshot).await?;
                 self.user.state.snapshots.remove(&snapshot.name.to_string());
             }
         }
-        if !junctions::list(&dfs).await?.is_empty() {
-            junctions::remove(&dfs, &ROOT, InodeId::ROOT, &name(JUNCTION)).await?;
+        if !dfs.list_junctions().await?.is_empty() {
+            dfs.admin().remove_junction(&ROOT, InodeId::ROOT, &name(JUNCTION)).await?;
         }
         Ok(())
     }

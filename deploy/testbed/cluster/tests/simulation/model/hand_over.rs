@@ -1,8 +1,8 @@
 //! A mount's client passes its state to a successor, with unsynced data, a lock and an open file that has no name.
 
 use anyhow::{Result, ensure};
-use dfs_client::api::restart::{self, SavedClient, SavedHandle};
-use dfs_client::{ErrorKind, InodeId, OpenMode};
+use dfs_client::api::restart::{SavedClient, SavedHandle};
+use dfs_client::{ErrorKind, File, InodeId, OpenMode};
 use dfs_proto::msg::locks::{LockClaim, LockMode, LockOwner, LockRange, LockSpace};
 
 use super::plan::Feature;
@@ -36,14 +36,13 @@ impl World {
         old.lock(session, inode, CLAIM).await?;
         handles[0].write(end, added.slice(..3000)).await?;
         handles[1].write(0, added.clone()).await?;
-        let state = serde_json::to_vec(&(restart::save(&old).await?, handles.each_ref().map(restart::save_handle)))?;
+        let state = serde_json::to_vec(&(old.save_client().await?, handles.each_ref().map(File::save_handle)))?;
         part(&self.bed, &[ip(3, OLD_MACHINE)], &self.bed.machines(), true, true);
         drop((handles, old));
 
         let new = self.bed.client_with(OLD_MACHINE + 1, KEY, options()).await?;
         let (client, handles): (SavedClient, [SavedHandle; 2]) = serde_json::from_slice(&state)?;
-        let [named, unlinked] =
-            restart::restore(&new, client, || handles.map(|saved| restart::restore_handle(&new, saved)));
+        let [named, unlinked] = new.restore_client(client, || handles.map(|saved| new.restore_handle(saved)));
         let (named, unlinked) = (named?, unlinked?);
         named.write(end + 3000, added.slice(3000..)).await?;
         named.sync().await?;

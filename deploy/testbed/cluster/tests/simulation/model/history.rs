@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use dfs_client::admin::Setting;
-use dfs_client::api::history::protection::{self, MIRROR_HOLD, ProtectionChange};
+use dfs_client::api::history::protection::{MIRROR_HOLD, ProtectionChange};
 use dfs_client::{Dfs, Error, ErrorKind, InodeId, RemoveOptions, RenameMode};
 
 use super::csi::is_of_volume;
@@ -15,7 +15,7 @@ use crate::history::replica::{Follower, check_diff, read, require_equal};
 impl World {
     pub async fn follow_changes(&mut self) -> Result<()> {
         // Longer than all jumps of the clocks together.
-        self.bed.observer.set_setting(Setting::ChangeFeedHours, 720).await?;
+        self.bed.observer.admin().set_setting(Setting::ChangeFeedHours, 720).await?;
         self.follower = Some(Follower::start(&self.bed.observer).await?);
         Ok(())
     }
@@ -88,7 +88,7 @@ impl User {
         {
             let release =
                 ProtectionChange::Release { snapshot: (snapshot.directory, snapshot.id), name: MIRROR_HOLD.into() };
-            protection::change(&self.admin, &ROOT, release).await?;
+            self.admin.change_protection(&ROOT, release).await?;
             self.admin.delete_snapshot(&ROOT, snapshot).await?;
         }
         Ok(())

@@ -38,7 +38,7 @@ impl Layout {
                 let is_object = directory.is_some_and(|directory| path.starts_with(&bucket(directory)));
                 let file = if is_object { Some(file_of_object(attr.size_bytes)) } else { file_of(&path) };
                 let Some(file) = file else { continue };
-                let found = admin.file_info(attr.inode).await?;
+                let found = admin.admin().file_info(attr.inode).await?;
                 let kept_policy = match directory {
                     Some(_) => None,
                     None => Some(admin.effective_policy(attr.inode).await?.policy),
@@ -47,7 +47,7 @@ impl Layout {
                     let id = info.chunk;
                     let chunk = chunks.entry(id).or_insert(Chunk { info, uses: Vec::new(), stripe: None });
                     if chunk.uses.is_empty() {
-                        let stripe = admin.stripes_of(attr.inode, &[id]).await?.pop();
+                        let stripe = admin.admin().stripes_of(attr.inode, &[id]).await?.pop();
                         chunk.stripe = stripe.filter(|stripe| stripe.state != StripeState::Encoding);
                     }
                     let extents = found.extents.iter().copied().filter(|extent| extent.chunk == id);

@@ -4,8 +4,7 @@ mod files;
 
 use anyhow::{Context, Result, ensure};
 use dfs_client::api::history::blame::Selector;
-use dfs_client::api::history::protection::{self, ProtectionChange, RetentionEnd};
-use dfs_client::api::history::rename_snapshot;
+use dfs_client::api::history::protection::{ProtectionChange, RetentionEnd};
 use dfs_client::history::Snapshot;
 use dfs_client::{
     Dfs, ErrorKind, InodeId, OpenMode, RemoveOptions, RenameMode, SetAttr, XattrMode, XattrName, XattrValue,
@@ -41,8 +40,8 @@ impl World {
         let (image, locked) = (read(dfs, top).await?, dfs.snapshot_directory(&ROOT, top, &name("locked")).await?);
         let (end, held) =
             (RetentionEnd::AfterSeconds(PERIOD_S), dfs.snapshot_directory(&ROOT, top, &name("held")).await?);
-        protection::change(dfs, &ROOT, ProtectionChange::Lock { snapshot: (top, locked.id), end, mode: None }).await?;
-        protection::change(dfs, &ROOT, ProtectionChange::Hold { snapshot: (top, held.id), name: HOLD.into() }).await?;
+        dfs.change_protection(&ROOT, ProtectionChange::Lock { snapshot: (top, locked.id), end, mode: None }).await?;
+        dfs.change_protection(&ROOT, ProtectionChange::Hold { snapshot: (top, held.id), name: HOLD.into() }).await?;
 
         let faulty = self.bed.client(77, false, false).await?;
         faulty.write_file(&ROOT, format!("{PATH}/file"), content(1, 50)).await?;
@@ -75,9 +74,8 @@ impl World {
         self.user.delete_in(InodeId::ROOT, |name| name == &PATH[1..]).await?;
         ensure!(dfs.delete_snapshot(&ROOT, &locked).await.is_err(), "the lock ended with its directory");
         require_equal(&read(dfs, locked.root()).await?, &image)?;
-        protection::change(dfs, &ROOT, ProtectionChange::Unlock { snapshot: (top, locked.id) }).await?;
-        protection::change(dfs, &ROOT, ProtectionChange::Release { snapshot: (top, held.id), name: HOLD.into() })
-            .await?;
+        dfs.change_protection(&ROOT, ProtectionChange::Unlock { snapshot: (top, locked.id) }).await?;
+        dfs.change_protection(&ROOT, ProtectionChange::Release { snapshot: (top, held.id), name: HOLD.into() }).await?;
         for snapshot in dfs.list_snapshots(&ROOT, Some(top)).await? {
             dfs.delete_snapshot(&ROOT, &snapshot).await?;
         }
@@ -94,7 +92,7 @@ async fn require_immutable(dfs: &Dfs, snapshot: &Snapshot) -> Result<()> {
     let (attribute, value) = (XattrName::new("user.a")?, XattrValue::new("b")?);
     let errors = [
         dfs.delete_snapshot(&ROOT, snapshot).await.err(),
-        rename_snapshot(dfs, &ROOT, snapshot, new).await.err(),
+        dfs.rename_snapshot(&ROOT, snapshot, new).await.err(),
         dfs.open(&ROOT, file, OpenMode::WRITE).await.err(),
         set(SetAttr { size_bytes: Some(0), ..SetAttr::default() }).await,
         set(SetAttr { mode: Some(0), ..SetAttr::default() }).await,

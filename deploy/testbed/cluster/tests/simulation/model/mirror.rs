@@ -1,7 +1,7 @@
 //! Mirrors one directory to a second cluster at each check. It changes neither the plan nor the model's files.
 
 use anyhow::{Result, ensure};
-use dfs_client::api::history::protection::{self, MIRROR_HOLD, ProtectionChange};
+use dfs_client::api::history::protection::{MIRROR_HOLD, ProtectionChange};
 use dfs_client::{InodeId, RemoveOptions, RenameMode};
 use dfs_cluster::Dice;
 use dfs_trees::mirror::{Kind, Mode};
@@ -49,7 +49,7 @@ impl World {
         dfs.rename(&ROOT, top, &name("renamed"), InodeId::ROOT, junction, RenameMode::NoReplace).await?;
         for snapshot in dfs.list_snapshots(&ROOT, Some(top)).await? {
             let release = ProtectionChange::Release { snapshot: (top, snapshot.id), name: MIRROR_HOLD.into() };
-            protection::change(dfs, &ROOT, release).await?;
+            dfs.change_protection(&ROOT, release).await?;
             dfs.delete_snapshot(&ROOT, &snapshot).await?;
         }
         let options = RemoveOptions { skip_trash: true, wait: true };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use dfs_client::admin::Quota;
-use dfs_client::api::owners::{self, Owner, OwnerChange, Subject};
+use dfs_client::api::owners::{Owner, OwnerChange, Subject};
 use dfs_client::{Caller, Dfs, ErrorKind, InodeId, MakeOptions, NewNode, OpenMode, RenameMode, SetAttr};
 use dfs_cluster::Dice;
 
@@ -59,7 +59,7 @@ impl Owned {
 
     pub async fn compare(&self, admin: &Dfs) -> Result<()> {
         let inode = admin.resolve(&ROOT, DIRECTORIES[0]).await?.inode;
-        let report = owners::report(admin, &ROOT, inode).await?.context("the directory does not count by owner")?;
+        let report = admin.owner_report(&ROOT, inode).await?.context("the directory does not count by owner")?;
         let others = report.owners.iter().filter(|usage| usage.owner.id() != 0);
         let found = BTreeMap::from_iter(others.map(|usage| (usage.owner, (usage.bytes, usage.files))));
         ensure!(found == self.sums() && report.each_user.bytes == Some(BYTES_MAX), "{report:?}, not {:?}", self.sums());
@@ -144,10 +144,10 @@ async fn set_up(admin: &Dfs) -> Result<()> {
     for (inode, mode, gid) in [(outside, 0o777, 0), (plain, 0o777, 0), (project, 0o2777, PROJECT_GID)] {
         admin.setattr(&ROOT, inode, SetAttr { mode: Some(mode), gid: Some(gid), ..SetAttr::default() }, None).await?;
     }
-    admin.set_quota(project, Quota { bytes: Some(1 << 30), files: None }).await?;
+    admin.admin().set_quota(project, Quota { bytes: Some(1 << 30), files: None }).await?;
     for subject in [Subject::EachUser, Subject::One(Owner::Group(PROJECT_GID))] {
         let quota = Quota { bytes: Some(BYTES_MAX), files: Some(FILES_MAX) };
-        owners::change(admin, counted, OwnerChange::Set(subject, quota)).await?;
+        admin.admin().change_owner_limits(counted, OwnerChange::Set(subject, quota)).await?;
     }
     Ok(())
 }

@@ -5,7 +5,6 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
-use dfs_client::api::rotation::{progress, publish_roots};
 use dfs_proto::msg::keys::Renewal;
 use dfs_proto::msg::rotation::Generations;
 use dfs_rpc::pki::rotation::Rotation;
@@ -34,6 +33,7 @@ impl World {
                     replace_certificate(&path, &pem)?;
                 }
                 admin
+                    .admin()
                     .publish_certificate(Renewal { id: identity.id, expires: expires.unwrap_or_default(), pem })
                     .await?;
             }
@@ -41,7 +41,7 @@ impl World {
             let bundle = if old == new { rotation.begin()? } else { rotation.finish()? };
             rotation.save(&bundle.pem)?;
             fs::write(offline.with_extension("ca"), &bundle.pem)?;
-            publish_roots(admin, bundle).await?;
+            admin.admin().publish_roots(bundle).await?;
         }
         info!("rotating to {:?}", rotation.target()?);
         self.bed.authority = Authority::load(&rotation.dir)?;
@@ -52,7 +52,7 @@ impl World {
     pub async fn check_authorities(&self) -> Result<()> {
         let target = self.rotation().target()?;
         let have_followed = async || {
-            let (mut reports, _) = progress(&self.bed.observer).await?;
+            let (mut reports, _) = self.bed.observer.admin().rotation_progress().await?;
             reports.retain(|_, report| report.is_running);
             let others = self.bed.groups.iter().flat_map(|group| &group.nodes);
             let has_all = self.bed.nodes.iter().chain(others).all(|node| reports.contains_key(&node.id));

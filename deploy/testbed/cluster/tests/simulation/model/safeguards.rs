@@ -40,7 +40,7 @@ impl Default for Settings {
 
 impl Settings {
     pub async fn compare(self, dfs: &Dfs) -> Result<()> {
-        let found = dfs.settings().await?;
+        let found = dfs.admin().settings().await?;
         ensure!(found.contains(&(Setting::MinCopies, self.min_copies)), "{found:?} instead of {self:?}");
         Ok(())
     }
@@ -118,7 +118,7 @@ impl World {
         info!("{settings:?}");
         let (admin, running) = (self.user.admin.clone(), self.bed.client(MACHINE, false, false).await?);
         store_nameless(&running).await?;
-        admin.set_setting(Setting::MinCopies, min_copies).await?;
+        admin.admin().set_setting(Setting::MinCopies, min_copies).await?;
         let before = std::mem::replace(&mut self.user.state.settings, settings);
         let top = mkdir(&admin, InodeId::ROOT, PROBE).await?;
         self.probe_private_history(top).await?;
@@ -151,7 +151,7 @@ impl World {
     /// Removes three files, of which the quota holds one.
     async fn probe_trash_quota(&self, top: InodeId) -> Result<()> {
         let (admin, sizes) = (&self.user.admin, [600, 601, 602]);
-        admin.set_quota(top, Quota { bytes: Some(1000), files: None }).await?;
+        admin.admin().set_quota(top, Quota { bytes: Some(1000), files: None }).await?;
         for size in sizes {
             admin.write_file(&ROOT, format!("/{PROBE}/{PROBE}"), content(0, size as usize)).await?;
             admin.unlink(&ROOT, top, &name(PROBE)).await?;

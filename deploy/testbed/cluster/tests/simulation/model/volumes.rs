@@ -28,7 +28,7 @@ impl World {
         self.detached = Some(Detached { node, disk, returns });
         let path = self.bed.nodes[node].disks[disk].volume().display().to_string();
         let is_reported = async || {
-            let status = self.bed.observer.status_any().await?;
+            let status = self.bed.observer.admin().status_any().await?;
             let volume = status.datanodes.iter().flat_map(|node| &node.volumes).find(|volume| volume.path == path);
             ensure!(volume.is_some_and(|volume| volume.failed.is_some()), "{path} is reported as {volume:?}");
             Ok(())
@@ -52,7 +52,8 @@ impl World {
         let [added, retired] = [&node.disks[disk], &old].map(|disk| disk.volume().display().to_string());
         // The requests of `dfs volume add` and `dfs volume drain --accept-loss`.
         for request in [Manage::AddVolume { path: added }, Manage::DrainVolume { path: retired }] {
-            eventually(async || Ok(self.bed.observer.manage(node.data_address(), request.clone()).await?)).await?;
+            eventually(async || Ok(self.bed.observer.admin().manage(node.data_address(), request.clone()).await?))
+                .await?;
         }
         // The datanode must ignore the old disk from now on, also after a restart.
         old.attach()?;
@@ -67,9 +68,9 @@ impl World {
         let steps =
             [(Manage::AddVolume { path: path.clone() }, true), (Manage::DrainVolume { path: path.clone() }, false)];
         for (request, is_listed) in steps {
-            self.bed.observer.manage(heir, request).await?;
+            self.bed.observer.admin().manage(heir, request).await?;
             let is_done = async || {
-                let status = self.bed.observer.status_any().await?;
+                let status = self.bed.observer.admin().status_any().await?;
                 let node = status.datanodes.iter().find(|node| node.node == heir.node).context("it is not listed")?;
                 ensure!(node.volumes.iter().any(|volume| volume.path == path) == is_listed, "{:?}", node.volumes);
                 Ok(())

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use dfs_client::api::locks::sync_changes;
 use dfs_client::{Dfs, InodeId, MakeOptions, NewNode, OpenMode, RenameMode};
 use futures::FutureExt;
 use futures::future::try_join_all;
@@ -156,7 +155,7 @@ fn a_dead_mount_has_stored_what_preceded_an_unlock_or_a_pause_of_a_tenth_of_a_se
             open.write(0, "new".into()).await?;
             dfs.rename(&ROOT, dir, &name("old"), dir, &name("moved"), RenameMode::Replace).await?;
             match unlocks {
-                true => sync_changes(dfs, |_| true).await?,
+                true => dfs.sync_changes(|_| true).await?,
                 false => sleep(Duration::from_millis(100)).await,
             }
             cut_off(bed);

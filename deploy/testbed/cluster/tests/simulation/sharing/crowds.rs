@@ -5,7 +5,6 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use dfs_client::api::kernel_cache::{only_permissions, only_subdirectory};
 use dfs_client::{Dfs, ErrorKind, File, InodeId, OpenMode, RenameMode};
 use dfs_proto::limits::LOCK_WAIT_MAX_MS;
 use futures::future::try_join_all;
@@ -31,7 +30,7 @@ fn traffic(bed: &Bed, machines: impl Iterator<Item = IpAddr>) -> u64 {
 
 /// The kernel's permission check.
 async fn check(dfs: &Dfs, directory: InodeId) -> Result<()> {
-    if only_permissions(dfs, directory).is_none() {
+    if dfs.cached_permissions(directory).is_none() {
         dfs.getattr(&ROOT, directory).await?;
     }
     Ok(())
@@ -40,7 +39,7 @@ async fn check(dfs: &Dfs, directory: InodeId) -> Result<()> {
 /// The kernel's step from one directory of a path to the next.
 async fn enter(dfs: &Dfs, parent: InodeId, text: &str) -> Result<InodeId> {
     check(dfs, parent).await?;
-    Ok(match only_subdirectory(dfs, parent, &name(text)) {
+    Ok(match dfs.cached_subdirectory(parent, &name(text)) {
         Some(attr) => attr.inode,
         None => dfs.lookup(&ROOT, parent, &name(text)).await?.inode,
     })
@@ -199,7 +198,7 @@ fn a_listed_subdirectory_gets_a_ttl_only_while_the_mount_caches_the_contents_of_
         }
 
         mkdir(other, dir, "another").await?;
-        ensure!(only_subdirectory(dfs, dir, &below).is_some(), "the mount has dropped the subdirectory's name");
+        ensure!(dfs.cached_subdirectory(dir, &below).is_some(), "the mount has dropped the subdirectory's name");
         ensure!(dfs.lease_listed_name(dir, &below, &attr, TTL).is_zero(), "the name can outlast a rename");
 
         dfs.read_dir(&ROOT, dir, 0, 1000, true).await?;

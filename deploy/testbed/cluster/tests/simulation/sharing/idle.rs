@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use dfs_client::ErrorKind;
-use dfs_client::api::activity;
 use tokio::time::sleep;
 
 use super::{ROOT, with_mounts};
@@ -23,7 +22,7 @@ fn an_idle_mount_sends_few_messages_and_its_next_call_sees_a_change() {
             let namenodes = team.bed.nodes.iter().filter(|node| node.is_namenode());
             namenodes.map(|node| team.bed.fabric.messages(ip(3, 1), node.ip)).sum()
         };
-        activity::track(idle);
+        idle.track_activity();
         let found = idle.lookup(&ROOT, team.dir, &name("new")).await;
         ensure!(found.is_err_and(|error| error.kind == ErrorKind::NotFound));
         sleep(Duration::from_secs(20)).await;

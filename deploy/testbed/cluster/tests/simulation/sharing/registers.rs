@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use dfs_client::api::tokens::{self, Use};
+use dfs_client::api::tokens::Use;
 use dfs_client::{Dfs, File, InodeId, OpenMode, SessionId};
 use dfs_cluster::Dice;
 use dfs_cluster::history::{self, Action, INITIAL, Operation};
@@ -46,7 +46,7 @@ impl Registers {
         for machine in 1..=MOUNTS {
             let dfs = mount(bed, machine).await?;
             let file = open_or_create(&dfs, InodeId::ROOT, "cells", OpenMode::READ_WRITE).await?;
-            drop(tokens::pin(&dfs, file.inode(), Use::WRITE_ALL).await?);
+            drop(dfs.pin_token(file.inode(), Use::WRITE_ALL).await?);
             let session = dfs.lock_session().await?;
             programs.push(Program { dfs, file, session, recalls, history: Vec::new(), alive: 0, lost_since: None });
         }
@@ -98,7 +98,7 @@ impl Program {
 
     async fn call(&self, offset: u64, written: Option<u64>) -> Result<Action> {
         let call = if written.is_some() { Use::Write(offset, CELL_BYTES) } else { Use::Read(offset, CELL_BYTES) };
-        let _pinned = if self.recalls { Some(tokens::pin(&self.dfs, self.file.inode(), call).await?) } else { None };
+        let _pinned = if self.recalls { Some(self.dfs.pin_token(self.file.inode(), call).await?) } else { None };
         if let Some(value) = written {
             self.file.write(offset, value.to_le_bytes().to_vec().into()).await?;
             return Ok(Action::Write(value));

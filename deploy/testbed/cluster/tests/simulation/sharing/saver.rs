@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use dfs_client::api::temporary;
 use dfs_client::{Attr, Dfs, File, InodeId, NewFile, OpenMode, RenameMode};
 use dfs_cluster::Dice;
 
@@ -68,9 +67,9 @@ impl Saver {
 
     /// `O_TMPFILE` and `linkat`.
     pub async fn link_temporary(&mut self, file: &str) -> Result<()> {
-        let handle = temporary::create(&self.dfs, &ROOT, self.dir, NewFile::default(), OpenMode::WRITE).await?;
+        let handle = self.dfs.create_temporary(&ROOT, self.dir, NewFile::default(), OpenMode::WRITE).await?;
         let content = self.write(&handle, Vec::new()).await?;
-        temporary::link(&self.dfs, &ROOT, handle.inode(), self.dir, &name(file)).await?;
+        self.dfs.link_temporary(&ROOT, handle.inode(), self.dir, &name(file)).await?;
         self.close(file, handle, content).await
     }
 

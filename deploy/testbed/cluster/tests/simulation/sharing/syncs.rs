@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use dfs_client::api::losses::{loss_summary, serve_mount};
 use dfs_client::{ErrorKind, InodeId, MountInfo};
 use dfs_proto::msg::admin::ProblemKind;
 use dfs_proto::msg::policy::Quota;
@@ -25,12 +24,14 @@ pub fn simulate(seed: u64, check: impl AsyncFnOnce(&mut Bed, Saver) -> Result<()
         let mut bed = Bed::start(seed).await?;
         let (dfs, dir) = (mount(&bed, MACHINE).await?, mkdir(&bed.observer, InodeId::ROOT, "saved").await?);
 
-        serve_mount(
-            &dfs,
-            MountInfo { root: InodeId::ROOT, mountpoint: "/mnt".into(), recovery: None, lock_owners: None },
-        );
+        dfs.serve_mount(MountInfo {
+            root: InodeId::ROOT,
+            mountpoint: "/mnt".into(),
+            recovery: None,
+            lock_owners: None,
+        });
         check(&mut bed, Saver::new(dfs, dir, seed)).await?;
-        let report = bed.observer.fsck(InodeId::ROOT).await?;
+        let report = bed.observer.admin().fsck(InodeId::ROOT).await?;
         ensure!(report.problems.iter().all(|problem| problem.kind != ProblemKind::Inconsistent), "{report:?}");
         bed.stop().await
     };
@@ -136,7 +137,7 @@ fn an_unfinished_rewrite_leaves_the_old_content_until_the_mount_returns() {
         saver.check(&bed.observer).await?;
         bed.make_whole();
         file.close().await?;
-        ensure!(read(&bed.observer, saver.dir, "last").await? == "new" && loss_summary(&saver.dfs).is_none());
+        ensure!(read(&bed.observer, saver.dir, "last").await? == "new" && saver.dfs.loss_summary().is_none());
         Ok(())
     });
 }
@@ -146,7 +147,7 @@ fn a_snapshot_has_what_a_dead_mount_has_journaled() {
     simulate(6, async |bed, mut saver| {
         fill_journal(bed, &mut saver).await?;
         cut_off(bed);
-        bed.observer.take_snapshot(&crate::commits::name("late")).await?;
+        bed.observer.admin().take_snapshot(&crate::commits::name("late")).await?;
         ensure!(bed.observer.read_file(&ROOT, "/.snapshots/late/saved/last").await? == saver.files["last"].0);
         Ok(())
     });
@@ -156,7 +157,7 @@ fn a_snapshot_has_what_a_dead_mount_has_journaled() {
 fn journaled_data_counts_against_a_quota() {
     const LIMIT: usize = 600_000;
     simulate(7, async |bed, mut saver| {
-        bed.observer.set_quota(saver.dir, Quota { bytes: Some(LIMIT as u64), files: None }).await?;
+        bed.observer.admin().set_quota(saver.dir, Quota { bytes: Some(LIMIT as u64), files: None }).await?;
         sleep(Duration::from_secs(6)).await;
         let mut outcome = Ok(());
         while outcome.is_ok() && saver.files.len() < 1000 {

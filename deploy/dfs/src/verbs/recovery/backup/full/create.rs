@@ -38,7 +38,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let (config, repository) = (context.config()?, args.repo.open(context, args.limit.bwlimit).await?);
     let dfs = Dfs::connect(&config, Options::default()).await?;
     for (group, other) in groups::further(&dfs).await? {
-        groups::promptly(group, other.leader()).await?;
+        groups::promptly(group, other.admin().leader()).await?;
         warn_of_unsettled(context, &other, "backup").await?;
     }
     warn_of_unsettled(context, &dfs, "backup").await?;

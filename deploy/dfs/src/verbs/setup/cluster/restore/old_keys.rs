@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use dfs_cli::context::Context;
-use dfs_client::api::leader::ask_leader;
 use dfs_client::{ClusterConfig, Dfs, Options};
 use dfs_proto::msg::confirmation::ConfirmedKeys;
 use dfs_proto::msg::requests::MetaRequest;
@@ -54,5 +53,5 @@ async fn set_cutoffs(
     let mut keys = ConfirmedKeys::only([]);
     keys.nodes.cutoffs_ms.extend(nodes.iter().map(|node| (node.id(), cutoff_ms(node))));
     let dfs = Dfs::connect(config, Options { op_deadline: REPORT_WAIT, ..Options::default() }).await?;
-    ask_leader(&dfs, MetaRequest::ConfirmKeys(keys)).await.map(drop)
+    dfs.ask_leader(MetaRequest::ConfirmKeys(keys)).await.map(drop)
 }

@@ -30,12 +30,12 @@ impl Outcome {
     pub async fn of(config: &ClusterConfig, absent: &[NodeId]) -> Result<Outcome> {
         let dfs = Dfs::connect(config, Options { op_deadline: REPORT_WAIT, ..Options::default() }).await?;
         let start = Instant::now();
-        while let Some(SafeMode { unreported, .. }) = dfs.safe_mode().await? {
+        while let Some(SafeMode { unreported, .. }) = dfs.admin().safe_mode().await? {
             let is_late = start.elapsed() >= REPORT_WAIT;
             if is_late || unreported.iter().all(|node| absent.contains(node)) {
                 let is_uncertain = !unreported.is_empty() && !are_dead(&dfs, &unreported).await;
                 if is_late || !is_uncertain {
-                    let missing_chunks = dfs.fsck(InodeId::ROOT).await?.chunks.missing;
+                    let missing_chunks = dfs.admin().fsck(InodeId::ROOT).await?.chunks.missing;
                     let is_outdated = predates_restore(&dfs).await?;
                     return Ok(Outcome { unreported, is_outdated, is_uncertain, missing_chunks });
                 }

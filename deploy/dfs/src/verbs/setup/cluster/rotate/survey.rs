@@ -6,7 +6,6 @@ use dfs_cli::certificates::{self, Holder, Stored};
 use dfs_cli::error::Result;
 use dfs_cli::groups;
 use dfs_cli::node_names::NodeNames;
-use dfs_client::api::rotation::progress;
 use dfs_client::{ClusterConfig, Dfs};
 use dfs_proto::NodeId;
 use dfs_proto::msg::rotation::{Generations, Reported};
@@ -33,14 +32,15 @@ pub struct Entry {
 
 impl Survey {
     pub async fn take(dfs: &Dfs, config: &ClusterConfig, stored: Vec<Stored>, oldest: u32) -> Result<Survey> {
-        let (mut group, status) = (dfs.group_members().await?, status::ask_leader(dfs).await?);
+        let (mut group, status) = (dfs.admin().group_members().await?, status::ask_leader(dfs).await?);
         for (id, other) in groups::further(dfs).await? {
-            let other = groups::promptly(id, other.group_members()).await?;
+            let other = groups::promptly(id, other.admin().group_members()).await?;
             group.members.extend(other.members);
             group.used.extend(other.used);
         }
-        let ((reports, is_complete), revoked) = (progress(dfs).await?, dfs.revoked_keys().await?);
-        let holders = certificates::combine(dfs.keys().await?, stored, &revoked);
+        let ((reports, is_complete), revoked) =
+            (dfs.admin().rotation_progress().await?, dfs.admin().revoked_keys().await?);
+        let holders = certificates::combine(dfs.admin().keys().await?, stored, &revoked);
         let members: BTreeSet<_> = group.members.iter().map(|member| member.node).collect();
         let nodes = &members | &status.datanodes.iter().map(|node| node.node).collect();
         // The revocation of a member has no effect.

@@ -18,7 +18,7 @@ use crate::model::user::User;
 pub async fn compare(dfs: &Dfs, state: &State) -> Result<Tree> {
     let tree = compare_tree(dfs, "", &state.tree).await.context("check `contents`")?;
     objects::compare(dfs, "", &state.tree).await.context("check `versions`")?;
-    let names: Vec<_> = dfs.snapshots().await?.list.iter().map(|snapshot| snapshot.name.to_string()).collect();
+    let names: Vec<_> = dfs.admin().snapshots().await?.list.iter().map(|snapshot| snapshot.name.to_string()).collect();
     ensure!(names.iter().eq(state.snapshots.keys()), "check `contents`: the snapshots are {names:?}");
     for (name, snapshot) in &state.snapshots {
         let root = format!("/.snapshots/{name}");

@@ -1,8 +1,7 @@
 //! A locked file, a held file and a locked S3 version, on which root tries every operation after the jump of the clocks.
 
 use anyhow::{Context, Result, ensure};
-use dfs_client::api::fencing::qualified_in_session;
-use dfs_client::api::history::protection::{self, FileChange, ProtectionChange, RetentionEnd, RetentionMode};
+use dfs_client::api::history::protection::{FileChange, ProtectionChange, RetentionEnd, RetentionMode};
 use dfs_client::files::reserved::{S3_HISTORY, S3_RECORD, S3_VERSION};
 use dfs_client::{
     Attr, Dfs, ErrorKind, File, InodeId, Name, OpenMode, SetAttr, SetTime, XattrMode, XattrName, XattrValue,
@@ -34,7 +33,7 @@ pub struct Locked {
 }
 
 async fn change(dfs: &Dfs, file: &Attr, change: FileChange) -> Result<()> {
-    Ok(protection::change(dfs, &ROOT, ProtectionChange::File { file: file.inode, change }).await?)
+    Ok(dfs.change_protection(&ROOT, ProtectionChange::File { file: file.inode, change }).await?)
 }
 
 fn bucket(dfs: &Dfs) -> Bucket {
@@ -192,7 +191,7 @@ async fn try_operations(dfs: &Dfs, top: InodeId, free: InodeId, file: &(InodeId,
         );
     }
     for op in ops {
-        let outcome = qualified_in_session(dfs, session, &ROOT, op.clone(), None).await;
+        let outcome = dfs.mutate_in_session(session, &ROOT, op.clone(), None).await;
         ensure!(is_refused(&outcome), "{op:?} gave {outcome:?}");
     }
     ensure!(is_refused(&dfs.open(&ROOT, inode, OpenMode::WRITE).await));

@@ -6,7 +6,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use dfs_client::api::leases::sync_leased;
 use dfs_client::{Caller, Dfs, Error, InodeId, OpenMode};
 use dfs_cluster::{Dice, Invariant, Verdict};
 use parking_lot::Mutex;
@@ -71,7 +70,7 @@ impl Log {
         for number in 0..30 {
             let offset = start + number * RECORD_BYTES;
             file.write(offset, offset.to_le_bytes().to_vec().into()).await?;
-            sync_leased(&file).await?;
+            file.sync().await?;
             self.acknowledged_bytes.store(offset + RECORD_BYTES, Ordering::Relaxed);
             // The first records earn a journal, and the others keep it open.
             sleep(Duration::from_millis(if number < 20 { 10 } else { 1000 })).await;

@@ -44,7 +44,7 @@ impl Project {
             directory = mkdir(&bed.observer, directory, "project").await?;
             share(&bed.observer, directory, acl::DEFAULT).await?;
             if has_quota {
-                bed.observer.set_quota(directory, Quota { bytes: Some(1 << 30), files: Some(10_000) }).await?;
+                bed.observer.admin().set_quota(directory, Quota { bytes: Some(1 << 30), files: Some(10_000) }).await?;
             }
         }
         let (next, promised, is_calm, checked, broken) = Default::default();
