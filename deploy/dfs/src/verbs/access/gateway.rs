@@ -11,7 +11,6 @@ use dfs_cli::error::{Failure, Result};
 use dfs_cli::role;
 use dfs_client::{Dfs, ErrorKind, Options};
 use dfs_proto::msg::keys::Scope;
-use futures::FutureExt;
 use futures::future::{BoxFuture, join_all};
 
 use crate::service;
@@ -82,7 +81,6 @@ pub async fn run(context: &Context, args: Args) -> Result {
     }
     endpoints.iter().for_each(|endpoints| endpoints.connected(&dfs));
     let _ = service::supervise(&stop).send(());
-    // When one protocol fails, the others stop too, so that a supervisor restarts the process.
-    join_all(servers.into_iter().map(|server| server.map(|()| stop.cancel()))).await;
+    join_all(servers).await;
     Ok(dfs.shutdown().await?)
 }
