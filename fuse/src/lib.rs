@@ -24,5 +24,6 @@ pub use mount::{fusermount, mountinfo};
 pub use options::MountOptions;
 pub use options::{OPTIONS_ATTRIBUTE, READ_ONLY_KEY};
 pub use restart::control::{hand_over, stop_mount};
+pub use restart::leave_process_group;
 pub use restart::supervisor::supervise;
 pub use restart::worker::Worker;

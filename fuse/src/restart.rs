@@ -12,3 +12,12 @@ mod stops;
 pub mod supervisor;
 mod watchdog;
 pub mod worker;
+
+/// Starts a new session, so that signals for the caller's terminal or process group do not reach this process.
+///
+/// A process must not call this before its last access to the mount point. While an automount is pending, Linux blocks
+/// every process outside the automounter's process group at that directory.
+pub fn leave_process_group() {
+    // The call fails only if this process already leads its own group.
+    let _ = rustix::process::setsid();
+}

@@ -31,6 +31,14 @@ pub fn detached_stop_signal() -> Result<CancellationToken> {
     stop_by_signals(true)
 }
 
+/// As `stop_signal`, for the worker of a background mount. It shares the caller's terminal until it has mounted, and
+/// must survive a hang-up if the caller runs under `nohup`.
+pub fn stop_signal_ignoring_hangup() -> Result<CancellationToken> {
+    // tokio's handler stays installed after its listener is dropped.
+    drop(signal(SignalKind::hangup()).map_err(|error| Failure::io("cannot listen for signals", &error))?);
+    stop_by_signals(false)
+}
+
 /// The second SIGTERM or SIGINT ends the process at once. SIGHUP does not count towards that: at shutdown systemd sends
 /// it right after SIGTERM, and the two may be delivered in either order.
 fn stop_by_signals(on_hangup: bool) -> Result<CancellationToken> {

@@ -33,13 +33,19 @@ const PANICKED: i32 = 101;
 
 /// Runs this program with `arguments` as the worker of a mount until that ends, and returns the worker's exit code. The
 /// control socket goes into `folder`. Must run on the main thread.
+///
+/// With `detach`, this process starts a new session, and the first worker remains in the caller's process group.
 pub fn supervise(
     arguments: Vec<OsString>,
     folder: Option<PathBuf>,
+    detach: bool,
     stop: CancellationToken,
 ) -> LocalBoxFuture<'static, anyhow::Result<u8>> {
     Box::pin(async move {
         let worker = Child::start(Arc::new(own_program()?), &arguments, &Order::Mount, &[])?;
+        if detach {
+            super::leave_process_group();
+        }
         let mut supervisor = Supervisor {
             arguments,
             folder,

@@ -44,11 +44,14 @@ struct Duty {
     stop: CancellationToken,
     stops: Arc<Stops>,
     in_charge: CancellationToken,
+    detach: bool,
 }
 
 impl Worker {
     /// Connects to the supervisor, which can then cancel `stop`. Must be called on the main thread.
-    pub async fn attach(stop: CancellationToken) -> anyhow::Result<Worker> {
+    ///
+    /// With `detach`, the first worker leaves the caller's process group as soon as it has mounted.
+    pub async fn attach(stop: CancellationToken, detach: bool) -> anyhow::Result<Worker> {
         rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))?;
         // The kernel has named the process after the number of the program's descriptor.
         rustix::thread::set_name(c"dfs")?;
@@ -57,10 +60,8 @@ impl Worker {
         let (sender, orders) = mpsc::channel(ORDERS_MAX);
         tokio::spawn(listen(link.clone(), sender, stop.clone()));
         let stops = Stops::follow(link.clone())?;
-        Ok(Worker {
-            first,
-            duty: Duty { link, orders, ledger: Ledger::new()?, stop, stops, in_charge: CancellationToken::new() },
-        })
+        let in_charge = CancellationToken::new();
+        Ok(Worker { first, duty: Duty { link, orders, ledger: Ledger::new()?, stop, stops, in_charge, detach } })
     }
 
     /// The mount point, if an earlier worker has mounted it. The caller must then neither access it nor open a session.
@@ -105,6 +106,9 @@ impl Worker {
 impl Duty {
     async fn mount(&mut self, dfs: Dfs, options: MountOptions) -> anyhow::Result<()> {
         let (mount, connection) = Mount::create(dfs, options, self.ledger.clone()).await?;
+        if self.detach {
+            super::leave_process_group();
+        }
         let description =
             Description { site: mount.site.clone(), terms: connection.terms, identity: mount.dfs.identity() };
         self.link.send(&Report::Mounted(description), &[connection.share()?.as_fd()])?;

@@ -63,7 +63,7 @@ pub struct Args {
     /// Write the ID of the mount process to this file
     #[arg(long, value_name = "FILE")]
     pid_file: Option<PathBuf>,
-    /// Detach from the terminal; `dfs mount` passes this to its background process
+    /// Detach from the terminal; `dfs mount` passes this to its background processes
     #[arg(long, hide = true)]
     detached: bool,
     /// Make this program serve the running mount on DIR, without disturbing the programs that use it
@@ -228,18 +228,19 @@ impl Drop for Starting {
 
 fn spawn(context: &Context, args: &Args, cluster: &Path, dir: &Path, log: fs::File) -> Result<Child> {
     let mut command = Command::new(this_program()?);
-    command.args(command_line(context, args, cluster, "--detached", dir));
+    command.args(command_line(context, args, cluster, &["--detached"], dir));
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
     command.spawn().map_err(|error| Failure::io("cannot start the mount process", &error))
 }
 
-/// The arguments of a foreground process for the same mount, with `flag` added.
-fn command_line(context: &Context, args: &Args, cluster: &Path, flag: &str, dir: &Path) -> Vec<OsString> {
+/// The arguments of a foreground process for the same mount, with `flags` added.
+fn command_line(context: &Context, args: &Args, cluster: &Path, flags: &[&str], dir: &Path) -> Vec<OsString> {
     let mut line: Vec<OsString> = vec!["--cluster".into(), cluster.into()];
     if let Some(filter) = &context.global.log {
         line.extend(["--log".into(), filter.into()]);
     }
-    line.extend(dfs_cli::logging::format_flag().into_iter().chain(["mount", "-f", flag]).map(OsString::from));
+    line.extend(dfs_cli::logging::format_flag().into_iter().chain(["mount", "-f"]).map(OsString::from));
+    line.extend(flags.iter().map(OsString::from));
     if !args.options.is_empty() {
         line.extend(["-o".into(), args.options.join(",").into()]);
     }

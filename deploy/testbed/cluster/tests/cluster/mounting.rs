@@ -3,6 +3,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
+use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::thread;
@@ -12,7 +13,7 @@ use dfs_cluster::fault::process::suspend;
 use dfs_cluster::{MountHelper, is_alive};
 use rustix::fs::{FlockOperation, StatVfsMountFlags, fcntl_lock, flock, statvfs};
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, getpgid, kill_process, test_kill_process_group};
 
 use crate::bed::{Bed, DEADLINE, program};
 use crate::promises::promised;
@@ -330,6 +331,46 @@ fn a_mount_waits_for_its_cluster_as_long_as_retry_and_bg_say() {
         assert_eq!(fs::read(mounted.path("file")).unwrap(), b"there");
     }
     assert_eq!((stopped.in_table(), gives_up.in_table()), (None, None));
+}
+
+/// An automounter lets only its own process group access the mount point. `cargo xtask kernels` tests real automounters.
+#[test]
+fn the_worker_stays_in_the_callers_process_group_until_it_has_mounted() {
+    let bed = Bed::start(1, 3, &[]);
+    bed.cluster.stop("nn1").unwrap();
+    let children = |parent: Pid| -> Vec<Pid> {
+        let found = Command::new("pgrep").arg("-P").arg(parent.as_raw_nonzero().to_string()).output().unwrap();
+        let found = String::from_utf8(found.stdout).unwrap();
+        found.lines().map(|pid| Pid::from_raw(pid.parse().unwrap()).unwrap()).collect()
+    };
+    let start = |name: &str, option: &str| {
+        let point = Mount::point(&bed, name);
+        let pid_file = bed.dir.path().join(format!("{name}.pid"));
+        let mut command = bed.cluster.dfs(["mount", "-o", option, point.0.to_str().unwrap()]);
+        command.arg("--pid-file").arg(&pid_file);
+        (point, command.process_group(0).spawn().unwrap(), pid_file)
+    };
+    let (waits, mut command, _) = start("waits", "retry=10");
+    let (_background, mut returning, pid_file) = start("background", "bg");
+    let (group, mut workers) = (Pid::from_child(&command), Vec::new());
+    wait_until("the worker starts", || {
+        workers = children(group).into_iter().flat_map(children).collect();
+        !workers.is_empty()
+    });
+
+    // With `bg`, the command returns first, and so no process may stay in its group.
+    assert!(returning.wait().unwrap().success());
+    let is_empty = |group| test_kill_process_group(group) == Err(Errno::SRCH);
+    wait_until("the waiting worker leaves the group", || is_empty(Pid::from_child(&returning)));
+    let supervisor = Pid::from_raw(fs::read_to_string(pid_file).unwrap().trim().parse().unwrap()).unwrap();
+    kill_process(supervisor, Signal::TERM).unwrap();
+
+    assert_eq!(getpgid(Some(workers[0])), Ok(group));
+    kill_process(workers[0], Signal::HUP).unwrap();
+    bed.cluster.start("nn1").unwrap();
+    assert!(command.wait().unwrap().success());
+    assert!(is_empty(group));
+    fs::write(waits.path("file"), b"written").unwrap();
 }
 
 fn as_user(id: u32, dir: &Path, script: &str) -> Output {

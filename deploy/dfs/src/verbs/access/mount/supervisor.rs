@@ -13,8 +13,6 @@ use super::{Args, command_line, mount_failed, session_folder};
 
 pub async fn run(context: &Context, args: &Args, cluster: &Path) -> Result {
     if args.detached {
-        // This fails if the process already leads a process group, in which case it is not tied to a terminal either.
-        let _ = rustix::process::setsid();
         // Leave the working directory, so that its file system can be unmounted.
         std::env::set_current_dir("/").map_err(|error| Failure::local(Path::new("/"), &error))?;
     }
@@ -29,8 +27,9 @@ pub async fn run(context: &Context, args: &Args, cluster: &Path) -> Result {
         (global.color == Color::Never, "--color=never"),
     ];
     let flags = flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| OsString::from(flag));
-    let arguments = flags.chain(command_line(context, args, cluster, "--worker", &args.dir)).collect();
-    let ended = dfs_fuse::supervise(arguments, session_folder(), stop).await;
+    let mode: &[&str] = if args.detached { &["--worker", "--detached"] } else { &["--worker"] };
+    let arguments = flags.chain(command_line(context, args, cluster, mode, &args.dir)).collect();
+    let ended = dfs_fuse::supervise(arguments, session_folder(), args.detached, stop).await;
     if let Some(path) = &args.pid_file
         && fs::read_to_string(path).is_ok_and(|pid| pid.trim() == std::process::id().to_string())
     {

@@ -15,11 +15,14 @@ use dfs_fuse::Worker;
 
 use super::monitoring::Endpoints;
 use super::options::MountWishes;
-use super::{Args, absolute, mount_failed, session_folder};
+use super::{Args, FOREGROUND_WAIT, absolute, mount_failed, session_folder};
 use crate::local::mounts;
 
 /// The pause before a later worker tries again to get the port for its metrics.
 const BIND_RETRY: Duration = Duration::from_secs(10);
+
+/// With `bg`, the worker leaves the caller's process group after this time, so that it has left when the command returns.
+const BACKGROUND_DETACH: Duration = FOREGROUND_WAIT.saturating_sub(Duration::from_secs(1));
 
 pub async fn run(
     args: &Args,
@@ -30,8 +33,8 @@ pub async fn run(
     cache: Option<(PathBuf, u64)>,
 ) -> Result {
     let failed = |error: anyhow::Error| mount_failed(&args.dir, &error);
-    let stop = role::stop_signal()?;
-    let worker = Worker::attach(stop.clone()).await.map_err(failed)?;
+    let stop = if args.detached { role::stop_signal_ignoring_hangup()? } else { role::stop_signal()? };
+    let worker = Worker::attach(stop.clone(), args.detached).await.map_err(failed)?;
     let options = Options {
         session_folder: session_folder(),
         description: format!("mount {} on {}, process {}", absolute(&args.dir)?.display(), host_name(), parent_id()),
@@ -64,6 +67,12 @@ pub async fn run(
     if wishes.background {
         // The command may return before the cluster answers, and its caller must be able to end the wait.
         write_pid_file()?;
+        if args.detached {
+            tokio::spawn(async {
+                tokio::time::sleep(BACKGROUND_DETACH).await;
+                dfs_fuse::leave_process_group();
+            });
+        }
     }
     let connected = stop.run_until_cancelled(wishes.wait().connect(config, &options)).await;
     let dfs = connected.unwrap_or_else(|| Err(Failure::interrupted())).inspect(enable_cache)?;
