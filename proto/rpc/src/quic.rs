@@ -2,6 +2,9 @@
 //!
 //! An endpoint can listen on several sockets that share one port, and opens further sockets for outgoing connections on
 //! first use.
+//!
+//! A NAT chooses a flow's translation at its first packet, and every retry from the same port renews that entry, even if
+//! it is wrong. If a peer stays silent, the endpoint therefore also dials it from a new port.
 
 use std::collections::HashMap;
 use std::future::poll_fn;
@@ -17,6 +20,7 @@ use quinn::crypto::rustls::{HandshakeData, QuicClientConfig, QuicServerConfig};
 use quinn::{EndpointConfig, VarInt};
 use rustls_pki_types::CertificateDer;
 use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::endpoint::{HANDSHAKE_DEADLINE, INCOMING_MAX, Target};
 use crate::error::RpcError;
@@ -36,6 +40,10 @@ const INCOMING_BYTES_MAX: u64 = 16 << 20;
 /// short command would otherwise take longer to close than to do its work.
 const FAREWELL: Duration = Duration::from_secs(1);
 const FAREWELL_OF_DIALLERS: Duration = Duration::from_millis(10);
+
+/// How long the usual port is tried alone before a new one joins it. A peer that has only restarted answers within this
+/// time, and so costs neither a second handshake nor a socket. Raft links give a whole attempt only a second.
+const HEAD_START: Duration = Duration::from_millis(300);
 
 #[derive(Clone)]
 pub(crate) struct Endpoint {
@@ -58,10 +66,18 @@ struct Diallers {
     runtime: Handle,
     /// `None` once the endpoint is closed.
     opened: Mutex<Option<Opened>>,
+    /// For a socket's number and a peer's address, the start of the first handshake since the peer last answered. The
+    /// number of the nodes' addresses bounds this map.
+    failing_since: Mutex<HashMap<(usize, SocketAddr), Instant>>,
 }
 
-/// By the socket's number, and whether it is for IPv4.
-type Opened = HashMap<(usize, bool), quinn::Endpoint>;
+#[derive(Default)]
+struct Opened {
+    /// By the socket's number, and whether it is for IPv4.
+    numbered: HashMap<(usize, bool), quinn::Endpoint>,
+    /// Each was opened for one connection to a peer that did not answer the usual port.
+    single_use: Vec<quinn::Endpoint>,
+}
 
 impl Endpoint {
     /// An endpoint at `addr` that accepts the given planes, if any. It listens on `sockets` sockets, and dials from as many.
@@ -69,8 +85,9 @@ impl Endpoint {
         let server = if planes.is_empty() { None } else { Some(server_config(tls, planes, sockets)?) };
         let secret = tls.derive_secret("dfs 2026 quic stateless reset");
         let bound = open(addr, if planes.is_empty() { 1 } else { sockets }, &secret, server.as_ref(), planes)?;
-        let opened = Mutex::new(Some(Opened::new()));
-        let diallers = Arc::new(Diallers { secret, runtime: Handle::current(), opened });
+        let opened = Mutex::new(Some(Opened::default()));
+        let diallers =
+            Arc::new(Diallers { secret, runtime: Handle::current(), opened, failing_since: Mutex::default() });
         let mut clients = HashMap::new();
         for plane in Plane::ALL {
             let crypto = QuicClientConfig::try_from(tls.client_config(plane)?).map_err(unusable)?;
@@ -106,22 +123,28 @@ impl Endpoint {
     /// The socket with this number among those from which `peer` is dialled. The first is on the endpoint's own port, which
     /// may be the only one that a firewall admits.
     fn dialler(&self, socket: usize, peer: IpAddr) -> Result<quinn::Endpoint, RpcError> {
+        if socket == 0 && self.local_addr()?.is_ipv4() == peer.is_ipv4() {
+            return Ok(self.bound[0].clone());
+        }
+        let (mut guard, key) = (self.diallers.opened.lock(), (socket, peer.is_ipv4()));
+        let opened = guard.as_mut().ok_or_else(closed)?;
+        if let Some(endpoint) = opened.numbered.get(&key) {
+            return Ok(endpoint.clone());
+        }
+        let endpoint = self.open_dialler(peer)?;
+        opened.numbered.insert(key, endpoint.clone());
+        Ok(endpoint)
+    }
+
+    /// Opens a socket on a new port, from which `peer` can be dialled.
+    fn open_dialler(&self, peer: IpAddr) -> Result<quinn::Endpoint, RpcError> {
         let mut addr = self.local_addr()?;
         if addr.is_ipv4() != peer.is_ipv4() {
             addr.set_ip(route::wildcard_for(peer));
-        } else if socket == 0 {
-            return Ok(self.bound[0].clone());
         }
         addr.set_port(0);
-        let (mut guard, key) = (self.diallers.opened.lock(), (socket, peer.is_ipv4()));
-        let opened = guard.as_mut().ok_or_else(|| RpcError::Closed("the endpoint is closed".into()))?;
-        if let Some(endpoint) = opened.get(&key) {
-            return Ok(endpoint.clone());
-        }
         let _runtime = self.diallers.runtime.enter();
-        let endpoint = open(addr, 1, &self.diallers.secret, None, &[])?.remove(0);
-        opened.insert(key, endpoint.clone());
-        Ok(endpoint)
+        Ok(open(addr, 1, &self.diallers.secret, None, &[])?.remove(0))
     }
 
     async fn connect_at(
@@ -134,15 +157,48 @@ impl Endpoint {
         let unreachable = |reason: String| RpcError::Unreachable { addr: target.addr, reason };
         let mut config = quinn::ClientConfig::new(self.clients[&target.plane].clone());
         config.transport_config(client_transport(target.plane, target.addr.ip()));
-        let connecting = self
-            .dialler(socket, target.addr.ip())
-            .map_err(|e| unreachable(e.to_string()))?
-            .connect_with(config, target.addr, &expected.to_string())
-            .map_err(|e| unreachable(e.to_string()))?;
-        tokio::time::timeout(HANDSHAKE_DEADLINE, connecting)
+        let name = expected.to_string();
+        let begin = |from: &quinn::Endpoint| {
+            from.connect_with(config.clone(), target.addr, &name).map_err(|e| unreachable(e.to_string()))
+        };
+        let from_usual_port = begin(&self.dialler(socket, target.addr.ip()).map_err(|e| unreachable(e.to_string()))?)?;
+        // The start is recorded, and not the timeout, because callers with shorter deadlines drop this future.
+        let flow = (socket, target.addr);
+        let failing_since = *self.diallers.failing_since.lock().entry(flow).or_insert_with(Instant::now);
+        let is_silent = failing_since.elapsed() >= HANDSHAKE_DEADLINE;
+        let from_new_port = async {
+            sleep(HEAD_START).await;
+            self.begin_from_new_port(target.addr.ip(), begin).ok()?.await.ok()
+        };
+        let handshake = async {
+            tokio::select! {
+                biased;
+                answer = from_usual_port => {
+                    self.diallers.failing_since.lock().remove(&flow);
+                    answer
+                }
+                Some(connection) = from_new_port, if is_silent => Ok(connection),
+            }
+        };
+        timeout(HANDSHAKE_DEADLINE, handshake)
             .await
             .map_err(|_| unreachable(format!("the handshake timed out after {} s", HANDSHAKE_DEADLINE.as_secs())))?
             .map_err(|e| unreachable(e.to_string()))
+    }
+
+    /// Begins a handshake on a socket of its own, and closes the earlier such sockets whose connections have ended.
+    fn begin_from_new_port(
+        &self,
+        peer: IpAddr,
+        begin: impl FnOnce(&quinn::Endpoint) -> Result<quinn::Connecting, RpcError>,
+    ) -> Result<quinn::Connecting, RpcError> {
+        let mut guard = self.diallers.opened.lock();
+        let single_use = &mut guard.as_mut().ok_or_else(closed)?.single_use;
+        single_use.retain(|endpoint| endpoint.open_connections() > 0);
+        let endpoint = self.open_dialler(peer)?;
+        let connecting = begin(&endpoint)?;
+        single_use.push(endpoint);
+        Ok(connecting)
     }
 
     pub async fn accept(&self) -> Option<quinn::Incoming> {
@@ -168,7 +224,7 @@ impl Endpoint {
         let mut config = config.clone();
         config.transport_config(server_transport(planes, addr.ip()));
         let connecting = incoming.accept_with(Arc::new(config))?;
-        let inner = tokio::time::timeout(HANDSHAKE_DEADLINE, connecting)
+        let inner = timeout(HANDSHAKE_DEADLINE, connecting)
             .await
             .map_err(|_| unreachable("the handshake timed out".into()))?
             .map_err(|e| unreachable(e.to_string()))?;
@@ -184,7 +240,8 @@ impl Endpoint {
     /// Ends every connection and tells the peers.
     pub async fn close(&self) {
         let mut endpoints = self.bound.to_vec();
-        endpoints.extend(self.diallers.opened.lock().take().unwrap_or_default().into_values());
+        let opened = self.diallers.opened.lock().take().unwrap_or_default();
+        endpoints.extend(opened.numbered.into_values().chain(opened.single_use));
         endpoints.iter().for_each(|endpoint| endpoint.close(VarInt::from_u32(0), b"closing"));
         let idle = async {
             for endpoint in &endpoints {
@@ -192,8 +249,12 @@ impl Endpoint {
             }
         };
         // A peer that is gone never answers, so the timeout is not an error.
-        let _ = tokio::time::timeout(self.farewell, idle).await;
+        let _ = timeout(self.farewell, idle).await;
     }
+}
+
+fn closed() -> RpcError {
+    RpcError::Closed("the endpoint is closed".into())
 }
 
 /// What the handshake has agreed on.

@@ -200,15 +200,18 @@ async fn a_second_listener_on_a_shared_port_is_refused() {
     }
 }
 
-/// Forwards datagrams between one client and the server from a new port, as a NAT does for each mapping.
-async fn translate(inside: Arc<UdpSocket>, server: SocketAddr) -> std::io::Result<()> {
+/// Forwards datagrams between one client and the server from a new port, as a NAT does for each mapping. It drops those
+/// from `dropped_port`, as a NAT with a wrong entry does.
+async fn translate(inside: Arc<UdpSocket>, server: SocketAddr, dropped_port: Option<u16>) -> std::io::Result<()> {
     let outside = UdpSocket::bind("127.0.0.1:0").await?;
     let (mut request, mut reply, mut client) = (vec![0; 1 << 16], vec![0; 1 << 16], None);
     loop {
         tokio::select! {
             Ok((len, from)) = inside.recv_from(&mut request) => {
-                client = Some(from);
-                outside.send_to(&request[..len], server).await?;
+                if Some(from.port()) != dropped_port {
+                    client = Some(from);
+                    outside.send_to(&request[..len], server).await?;
+                }
             }
             Ok(len) = outside.recv(&mut reply), if client.is_some() => {
                 inside.send_to(&reply[..len], client.unwrap()).await?;
@@ -222,12 +225,27 @@ async fn translate(inside: Arc<UdpSocket>, server: SocketAddr) -> std::io::Resul
 async fn a_connection_to_a_shared_port_survives_changes_of_the_peers_address() {
     let rig = Rig::start(usize::MAX);
     let inside = Arc::new(UdpSocket::bind("127.0.0.1:0").await.unwrap());
-    let mut mapping = tokio::spawn(translate(inside.clone(), rig.target.addr));
+    let mut mapping = tokio::spawn(translate(inside.clone(), rig.target.addr, None));
     let connection = rig.pool.get(&Target { addr: inside.local_addr().unwrap(), ..rig.target }).await.unwrap();
     for _ in 0..8 {
         fetch(connection.open().await.unwrap(), 10).await;
         mapping.abort();
-        mapping = tokio::spawn(translate(inside.clone(), rig.target.addr));
+        mapping = tokio::spawn(translate(inside.clone(), rig.target.addr, None));
     }
     assert_eq!(rig.source.handshakes.load(Ordering::Relaxed), 1);
+}
+
+#[tokio::test]
+async fn a_new_port_escapes_a_wrong_nat_entry() {
+    let rig = Rig::start(usize::MAX);
+    let (peer, inside) = (rig.pool.endpoint(), UdpSocket::bind("127.0.0.1:0").await.unwrap());
+    let target = Target { addr: inside.local_addr().unwrap(), ..rig.target };
+    tokio::spawn(translate(Arc::new(inside), rig.target.addr, Some(peer.local_addr().unwrap().port())));
+    let silence = peer.connect(&target).await.unwrap_err();
+    assert!(silence.to_string().contains("timed out"), "{silence}");
+
+    let connection = peer.connect(&target).await.unwrap();
+    fetch(connection.open().await.unwrap(), 10).await;
+    peer.close().await;
+    assert!(connection.is_closed());
 }
