@@ -1,10 +1,16 @@
 //! The log, on stderr. A command logs nothing unless `--log` or `DFS_LOG` asks for it.
 
+mod repeats;
+mod size_limit;
+
 use std::io;
 use std::sync::OnceLock;
 
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
 
+use self::repeats::Repeats;
 use crate::error::{Failure, Result};
 use crate::global::Global;
 
@@ -12,6 +18,18 @@ use crate::global::Global;
 pub enum Format {
     Text,
     Json,
+}
+
+/// The kind of process that writes the log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Process {
+    Command,
+    /// A node, a gateway or another service.
+    Role,
+    /// A mount in the foreground. Programs can make a mount warn at any rate, so it limits repeated warnings.
+    Mount,
+    /// A mount whose stderr is its own log file. It also limits the size of that file.
+    BackgroundMount,
 }
 
 static FORMAT: OnceLock<Format> = OnceLock::new();
@@ -32,23 +50,32 @@ const ROLE_FILTER: &str = "info,openraft=off,quinn_proto=error,fuser::reply=off,
 
 /// Installs the subscriber. A role's log goes to a file that is read later, so its lines carry the time. A command's
 /// log is seen at once.
-pub fn start(global: &Global, role: bool) -> Result {
+pub fn start(global: &Global, process: Process) -> Result {
+    let role = process != Process::Command;
     let default = if role { ROLE_FILTER } else { "off" };
     let text = global.log.as_deref().unwrap_or(default);
     let filter = EnvFilter::try_new(text).map_err(|error| {
         Failure::usage(format!("--log `{text}`: {error}")).hint("for example --log dfs_client=debug,warn")
     })?;
     let colour = global.color.applies_to(&io::stderr());
+    let repeats = matches!(process, Process::Mount | Process::BackgroundMount).then(Repeats::default);
+    let writer = move || {
+        if process == Process::BackgroundMount {
+            // The mount continues with a long log if it cannot shorten it.
+            let _ = size_limit::enforce(io::stderr().lock());
+        }
+        io::stderr()
+    };
     // A failed write must not be reported on stderr: that panics when the terminal has closed, before a mount has stored.
     let lines = tracing_subscriber::fmt()
         .log_internal_errors(false)
         .with_env_filter(filter)
-        .with_writer(io::stderr)
+        .with_writer(writer)
         .with_ansi(colour);
     if *FORMAT.get_or_init(|| global.log_format) == Format::Json {
-        lines.with_ansi(false).json().flatten_event(true).with_current_span(false).init()
+        lines.with_ansi(false).json().flatten_event(true).with_current_span(false).finish().with(repeats).init()
     } else if role {
-        lines.init()
+        lines.finish().with(repeats).init()
     } else {
         lines.without_time().init()
     }

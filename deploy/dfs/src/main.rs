@@ -86,7 +86,12 @@ fn main() -> ExitCode {
 }
 
 fn prepare(global: &Global, verb: &Verb) -> Result<tokio::runtime::Runtime> {
-    logging::start(global, verb.is_role())?;
+    let process = match verb {
+        Verb::Mount(args) => args.process(),
+        _ if verb.is_role() => logging::Process::Role,
+        _ => logging::Process::Command,
+    };
+    logging::start(global, process)?;
     raise_file_limit();
     let mut builder = match verb {
         Verb::Mount(args) if args.is_supervisor() => tokio::runtime::Builder::new_current_thread(),

@@ -18,6 +18,7 @@ use std::{fs, io};
 
 use dfs_cli::context::Context;
 use dfs_cli::error::{Failure, Result};
+use dfs_cli::logging::Process;
 use dfs_cli::text::{escape, quote_path};
 use dfs_client::discovery::cluster_file;
 use dfs_fuse::Obstacle;
@@ -95,6 +96,14 @@ const POLL: Duration = Duration::from_millis(20);
 impl Args {
     pub fn is_role(&self) -> bool {
         self.foreground
+    }
+
+    pub fn process(&self) -> Process {
+        match (self.foreground, self.detached) {
+            (false, _) => Process::Command,
+            (true, false) => Process::Mount,
+            (true, true) => Process::BackgroundMount,
+        }
     }
 
     pub fn is_supervisor(&self) -> bool {
@@ -255,7 +264,7 @@ fn command_line(context: &Context, args: &Args, cluster: &Path, flags: &[&str], 
 /// one stays beside it.
 fn make_log(dir: &Path) -> Result<(PathBuf, fs::File)> {
     // The log names lost files, also those in private directories.
-    let create = |path: &Path| fs::File::options().read(true).write(true).create_new(true).mode(0o600).open(path);
+    let create = |path: &Path| fs::File::options().read(true).append(true).create_new(true).mode(0o600).open(path);
     if rustix::process::geteuid().is_root() {
         let name: Vec<_> = dir.iter().skip(1).map(|part| part.to_string_lossy()).collect();
         let path = Path::new(ROOT_LOGS).join(format!("dfs-mount-{}.log", name.join("-")));
