@@ -40,6 +40,10 @@ enum Part {
 /// Bytes that are not part of a UTF-8 character are numbered from here, above all characters.
 const STRAY_BYTES: u32 = char::MAX as u32 + 1;
 
+/// The limit for the text that globset gets, which takes about 170 bytes of memory for each byte. A set can expand to every
+/// interval, so the text can grow with the square of the pattern's length.
+const ENCODED_BYTES_MAX: usize = 512 << 10;
+
 /// How clearly a name in a cluster path is meant as a pattern.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Wildcards {
@@ -107,10 +111,17 @@ impl Pattern {
         }
         starts.sort_unstable();
         starts.dedup();
-        let text: String = parts.iter().map(|part| part.encode(&starts)).collect();
+        let too_complex = || Failure::usage("the pattern is too complex");
+        let mut text = String::new();
+        for part in &parts {
+            text += &part.encode(&starts);
+            if text.len() > ENCODED_BYTES_MAX {
+                return Err(too_complex());
+            }
+        }
         let glob = GlobBuilder::new(&text).empty_alternates(true).build();
         let glob = glob.and_then(|glob| GlobSetBuilder::new().add(glob).build());
-        Ok(Pattern { syntax, starts, glob: glob.map_err(|_| Failure::usage("the pattern is too complex"))? })
+        Ok(Pattern { syntax, starts, glob: glob.map_err(|_| too_complex())? })
     }
 
     pub fn matches(&self, name: &[u8]) -> bool {
@@ -129,12 +140,28 @@ impl Part {
         match self {
             Part::Operator(text) => (*text).to_owned(),
             Part::Set { negated, ranges } => {
-                let is_member = |at: &usize| ranges.iter().any(|range| range.contains(&starts[*at])) != *negated;
-                let members: Vec<_> = (0..starts.len()).filter(is_member).map(symbol).collect();
+                let members: Vec<_> = members(ranges, *negated, starts).into_iter().map(symbol).collect();
                 if members.is_empty() { "none".to_owned() } else { format!("{{{}}}", members.join(",")) }
             }
         }
     }
+}
+
+/// The intervals of a set, in ascending order.
+fn members(ranges: &[RangeInclusive<u32>], negated: bool, starts: &[u32]) -> Vec<usize> {
+    let interval = |unit: u32| starts.partition_point(|start| *start < unit);
+    let ranges = ranges.iter().filter(|range| !range.is_empty());
+    let mut spans: Vec<_> = ranges.map(|range| (interval(*range.start()), interval(range.end() + 1))).collect();
+    spans.sort_unstable();
+    let (mut members, mut next) = (Vec::new(), 0);
+    for (start, end) in spans {
+        members.extend(if negated { next..start } else { next.max(start)..end });
+        next = next.max(end);
+    }
+    if negated {
+        members.extend(next..starts.len());
+    }
+    members
 }
 
 /// What `?` matches one of.
@@ -258,6 +285,11 @@ mod tests {
             ("[!a-c]x", "bx", false),
             ("[^a-c]x", "dx", true),
             ("[c-a]", "b", false),
+            ("[!c-a]", "b", true),
+            ("[xa-eb-c]", "d", true),
+            ("[xa-eb-c]", "f", false),
+            ("[!xa-eb-c]", "d", false),
+            ("[!xa-eb-c]", "f", true),
             ("[]]", "]", true),
             ("[a-]", "-", true),
             ("[x", "[x", true),
@@ -306,6 +338,15 @@ mod tests {
     fn a_pattern_of_many_stars_ends_soon() {
         let pattern = [&b"*a".repeat(200)[..], b"b"].concat();
         assert!(!Pattern::new(&pattern, Syntax::Name).unwrap().matches(&[b'a'; 255]));
+    }
+
+    #[test]
+    fn a_pattern_whose_sets_expand_too_far_is_refused() {
+        let sets = |count| ('一'..).step_by(2).take(count).map(|c| format!("[!{c}]")).collect::<String>();
+        assert!(Pattern::new(sets(50).as_bytes(), Syntax::CaselessName).unwrap().matches(&[b'a'; 50]));
+        // The whole expansion would take 1.6 GB.
+        let refusal = Pattern::new(sets(10_000).as_bytes(), Syntax::CaselessName).unwrap_err();
+        assert_eq!(refusal.message(), "the pattern is too complex");
     }
 
     #[test]
