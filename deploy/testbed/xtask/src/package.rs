@@ -194,14 +194,20 @@ fn tarball(platform: Platform, root: &Path, out: &Path) -> Result<PathBuf> {
 }
 
 /// Creates the services' users, and raises the limits of socket buffers. For the other files, systemd and man-db have
-/// triggers.
-const AFTER_INSTALLATION: &str = "if command -v systemd-sysusers >/dev/null; then
+/// triggers. The configuration of `updatedb` belongs to another package, so the script only says how to change it.
+const AFTER_INSTALLATION: &str = r#"if command -v systemd-sysusers >/dev/null; then
     systemd-sysusers dfs.conf
 fi
 if [ -d /run/systemd/system ]; then
     systemctl start dfs-socket-buffers.service || true
 fi
-";
+if [ -f /etc/updatedb.conf ] && ! grep -qi '^PRUNEFS.*fuse\.dfs' /etc/updatedb.conf; then
+    cat <<'END'
+updatedb will index every dfs mount on this machine. To exclude them, run:
+  sed -i '/^PRUNEFS/s/"/"fuse.dfs /' /etc/updatedb.conf
+END
+fi
+"#;
 
 fn deb(platform: Platform, work: &Path, root: &Path, out: &Path) -> Result<PathBuf> {
     let architecture = platform.debian_name()?;
