@@ -93,7 +93,7 @@ impl Authority {
 
     fn named(cluster: ClusterId, name: String) -> Result<Authority, PkiError> {
         let key = generate_key()?;
-        let mut params = CertificateParams::new(Vec::new())?;
+        let mut params = certificate_params(Vec::new())?;
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
@@ -188,7 +188,7 @@ impl Authority {
         certified_ms: u64,
     ) -> Result<String, PkiError> {
         let identity = PeerIdentity { cluster: self.cluster, role, id };
-        let mut params = CertificateParams::new(vec![identity.to_string()])?;
+        let mut params = certificate_params(vec![identity.to_string()])?;
         params.distinguished_name.push(DnType::CommonName, format!("dfs {} {id}", role.as_str()));
         if node_keys::is_node(role) {
             params.distinguished_name.push(DnType::OrganizationalUnitName, format!("{CERTIFIED}{certified_ms}"));
@@ -208,6 +208,14 @@ impl Issued {
         write_private(&dir.join(format!("{name}.key")), &self.key_pem)?;
         write_private(&dir.join(format!("{name}.pem")), &self.cert_pem)
     }
+}
+
+/// The parameters of a new certificate, with a random serial number. rcgen would derive the number from the key, so a
+/// renewed certificate would repeat it, which RFC 5280 forbids in section 4.1.2.2.
+fn certificate_params(names: Vec<String>) -> Result<CertificateParams, rcgen::Error> {
+    let mut params = CertificateParams::new(names)?;
+    params.serial_number = Some(rand::random::<[u8; 16]>().to_vec().into());
+    Ok(params)
 }
 
 /// The certificate in `pem` that belongs to the key.
@@ -237,4 +245,20 @@ fn write_private(path: &Path, text: &str) -> Result<(), PkiError> {
 /// Joining machines and rotations verify signatures as P-256, which is not rcgen's default.
 fn generate_key() -> Result<KeyPair, rcgen::Error> {
     KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_renewed_certificate_has_a_new_serial_number() {
+        let serial = |pem: &str| {
+            let der = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+            roots::parse(&der).unwrap().raw_serial().to_vec()
+        };
+        let authority = Authority::create(ClusterId([1; 16])).unwrap();
+        let old = authority.issue(Role::Namenode, NodeId(1)).unwrap().cert_pem;
+        assert_ne!(serial(&authority.renew(&old).unwrap().unwrap()), serial(&old));
+    }
 }

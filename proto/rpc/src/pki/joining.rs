@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use dfs_proto::{NodeId, Role};
-use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyPair, PublicKeyData, SubjectPublicKeyInfo};
+use rcgen::{ExtendedKeyUsagePurpose, KeyPair, PublicKeyData, SubjectPublicKeyInfo};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
-use super::{Authority, Described, PkiError, generate_key};
+use super::{Authority, Described, PkiError, certificate_params, generate_key};
 use crate::{node_keys, roots};
 
 /// A new private key, as PEM text.
@@ -47,7 +47,7 @@ pub(crate) fn server_certificate(
     authority: &Authority,
     name: &str,
 ) -> Result<(CertificateDer<'static>, PrivateKeyDer<'static>), PkiError> {
-    let (key, mut params) = (generate_key()?, CertificateParams::new(vec![name.to_owned()])?);
+    let (key, mut params) = (generate_key()?, certificate_params(vec![name.to_owned()])?);
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     let cert = params.signed_by(&key, &authority.issuer)?;
     Ok((cert.der().clone(), PrivateKeyDer::Pkcs8(key.serialize_der().into())))
