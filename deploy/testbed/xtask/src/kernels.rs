@@ -67,6 +67,8 @@ pub enum Part {
     Directed,
     /// The kernel's NFS and SMB clients
     Shares,
+    /// Mounts that autofs and systemd start
+    Automount,
 }
 
 impl Part {
@@ -75,6 +77,7 @@ impl Part {
             Part::Mount => "mount",
             Part::Directed => "directed",
             Part::Shares => "shares",
+            Part::Automount => "automount",
         }
     }
 }
@@ -118,6 +121,7 @@ pub fn run(options: &Options) -> Result<()> {
                 Part::Mount => guest.mount_tests(),
                 Part::Directed => guest.directed_cases(),
                 Part::Shares => guest.shares(),
+                Part::Automount => guest.automounts(),
             }?;
             eprintln!("== {name} {} in {} s", if has_passed { "passed" } else { "FAILED" }, start.elapsed().as_secs());
             failed.extend((!has_passed).then_some(name));
@@ -172,6 +176,13 @@ impl Guest<'_> {
         let status = loopback::inside(|| Ok(command.status()?));
         std::fs::remove_dir_all(&dir)?;
         Ok(status?.success())
+    }
+
+    fn automounts(&self) -> Result<bool> {
+        prerequisites::install_for_systemd()?;
+        let autofs = tools::unpacked_with("autofs", &[])?;
+        let mut command = self.boot(Command::new(PYTHON), &["--mounts=0"]);
+        Ok(self.run_script(&mut command, "automounts.py").arg("--autofs").arg(autofs).status()?.success())
     }
 
     /// Extends a command that ends with Python. The arguments that the caller adds then run in the guest.
