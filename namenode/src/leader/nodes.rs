@@ -8,7 +8,7 @@ use std::time::Duration;
 use dfs_meta::state::spread::Place;
 use dfs_planner::{placement, repair};
 use dfs_proto::msg::admin::{AdminState, Liveness};
-use dfs_proto::msg::node::{Heartbeat, ScrubStatus, SyncLatency, VolumeStatus};
+use dfs_proto::msg::node::{Heartbeat, ScrubStatus, SyncLatency, VolumeProblem, VolumeStatus};
 use dfs_proto::{ChunkId, NodeId, Timestamp};
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::time::Instant;
@@ -71,6 +71,9 @@ impl Seen {
 /// How long a report that the datanode's port is closed stays valid. Machines limit the rate of such reports.
 const REFUSED_FOR: Duration = Duration::from_secs(3);
 
+/// A datanode repeats its volumes' problems after each heartbeat. They have ended if it sends heartbeats for this long without them.
+const VOLUME_PROBLEMS_FOR: Duration = Duration::from_secs(3);
+
 /// How long the nodes' free space is reused for `statfs`. Collecting it then takes a fixed small share of one core.
 const STATFS_CACHED_PER_NODE: Duration = Duration::from_micros(100);
 const STATFS_CACHED_MAX: Duration = Duration::from_secs(1);
@@ -99,6 +102,8 @@ struct Table {
     refused: HashMap<NodeId, Instant>,
     /// The name of each volume's file system, by its path. Forgotten when the datanode restarts.
     file_systems: HashMap<NodeId, HashMap<String, String>>,
+    /// When each datanode last reported problems of its volumes, and those problems by path.
+    volume_problems: BTreeMap<NodeId, (Instant, Vec<(String, VolumeProblem)>)>,
     laggards: Laggards,
     paths: Paths,
 }
@@ -139,6 +144,7 @@ impl Nodes {
             listening_since: now,
             refused,
             file_systems,
+            volume_problems: BTreeMap::new(),
             laggards,
             paths: Paths::new(patience),
         });
@@ -354,6 +360,22 @@ impl Nodes {
 
     pub fn record_file_systems(&self, node: NodeId, names: Vec<(String, String)>) {
         self.table.lock().file_systems.insert(node, names.into_iter().collect());
+    }
+
+    pub fn record_volume_problems(&self, node: NodeId, problems: Vec<(String, VolumeProblem)>, now: Instant) {
+        self.table.lock().volume_problems.insert(node, (now, problems));
+    }
+
+    /// The problems that each datanode's volumes had at its last heartbeat.
+    pub fn volume_problems(&self) -> Vec<(NodeId, String, VolumeProblem)> {
+        let table = self.table.lock();
+        let mut all = Vec::new();
+        for (node, (reported, problems)) in &table.volume_problems {
+            if table.seen.get(node).is_some_and(|seen| seen.heard < *reported + VOLUME_PROBLEMS_FOR) {
+                all.extend(problems.iter().map(|(path, problem)| (*node, path.clone(), problem.clone())));
+            }
+        }
+        all
     }
 
     /// The size and the free space of these volumes together. A file system that several of them share counts once.

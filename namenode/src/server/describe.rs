@@ -255,6 +255,8 @@ pub fn of(request: &MetaRequest) -> Description {
         MetaRequest::UnsettledMounts { .. } => of_mounts("unsettled_mounts"),
         MetaRequest::Time { .. } => of_mounts("time"),
         MetaRequest::FileSystems(_) => unaudited("file_systems", &[Role::Datanode]),
+        MetaRequest::ReportVolumeProblems(_) => unaudited("volume_problems", &[Role::Datanode]),
+        MetaRequest::VolumeProblems { .. } => Description { allows_restricted_keys: false, ..of_mounts("status") },
         MetaRequest::Duplicates { .. } | MetaRequest::DiskSpace { .. } => {
             Description { roles: USERS_AND_DATANODES, ..of_mounts("status") }
         }

@@ -245,6 +245,10 @@ async fn carry_out(
             let (total_bytes, free_bytes) = namenode.nodes.disk_space(&namenode.roster()?.ids, Instant::now());
             ServiceReply::DiskSpace { total_bytes, free_bytes }.into()
         }
+        MetaRequest::VolumeProblems { .. } => {
+            namenode.leading()?;
+            ServiceReply::VolumeProblems(namenode.nodes.volume_problems()).into()
+        }
         MetaRequest::Duplicates { .. } => {
             namenode.leading()?;
             ServiceReply::Duplicates(namenode.consensus.claims().refusals.recent()).into()
@@ -261,6 +265,10 @@ async fn carry_out(
         MetaRequest::KnownConfirmations(copy) => Box::pin(confirmation::disable_again(namenode, copy)).await?.into(),
         MetaRequest::FileSystems(names) => {
             namenode.nodes.record_file_systems(key, names);
+            MetaReply::Done.into()
+        }
+        MetaRequest::ReportVolumeProblems(problems) => {
+            namenode.nodes.record_volume_problems(key, problems, Instant::now());
             MetaReply::Done.into()
         }
         MetaRequest::LeftRecords(left) => {

@@ -81,6 +81,9 @@ pub enum ServiceReply {
         lookup: Box<PartialReply>,
         opened: Option<Box<OpenedFile>>,
     } = 22,
+    /// The datanode and the path of each volume that has a problem.
+    #[since(10)]
+    VolumeProblems(Vec<(NodeId, String, node::VolumeProblem)>) = 25,
 }
 
 /// `TYPE: |VARIABLE| REQUEST, WIRE: PATTERN => REPLY: VALUE`.
@@ -198,4 +201,5 @@ requests! {
         Quota(reply) => reply;
     Time -> (Timestamp, Timestamp): Time { now, agreed } => (now, agreed);
     UnsettledMounts -> u32: UnsettledMounts(count) => count;
+    VolumeProblems -> Vec<(NodeId, String, node::VolumeProblem)>: VolumeProblems(list) => list;
 }

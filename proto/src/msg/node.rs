@@ -3,6 +3,7 @@
 //! Every datanode sends heartbeats to every namenode, so that the next leader already knows which are alive. Only the
 //! leader replies with orders.
 
+use std::fmt;
 use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
@@ -127,6 +128,32 @@ pub struct VolumeStatus {
     pub failed: Option<String>,
     /// An administrator is draining the volume, so it accepts no new replicas.
     pub draining: bool,
+}
+
+/// Why a volume that has not failed takes no new data. It ends when its cause does.
+#[tagged]
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum VolumeProblem {
+    NoInodes = 0,
+    /// A write has failed for lack of space, for example under a quota.
+    RefusesWrites {
+        error: String,
+    } = 1,
+    /// An operation on the disk has neither completed nor failed for this long.
+    Unresponsive {
+        waited_s: u64,
+    } = 2,
+}
+
+/// The predicate of a sentence whose subject is the volume.
+impl fmt::Display for VolumeProblem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            VolumeProblem::NoInodes => f.write_str("is full: its file system has no free inodes"),
+            VolumeProblem::RefusesWrites { error } => write!(f, "refuses writes although it shows free space: {error}"),
+            VolumeProblem::Unresponsive { waited_s } => write!(f, "has not responded for {waited_s} s"),
+        }
+    }
 }
 
 #[derive(Clone, PartialEq, Serialize, Deserialize, Debug)]

@@ -196,6 +196,10 @@ pub enum MetaRequest {
     /// Reply: `ServiceReply::DiskSpace`.
     #[non_exhaustive]
     DiskSpace = [256, 0, 33],
+    /// Reply: `ServiceReply::VolumeProblems`.
+    #[since(10)]
+    #[non_exhaustive]
+    VolumeProblems = [256, 0, 41],
     /// The processes that the leader has recently refused. Reply: `ServiceReply::Duplicates`.
     #[non_exhaustive]
     Duplicates = [256, 0, 20],
@@ -219,6 +223,9 @@ pub enum MetaRequest {
     /// A datanode sends the path of each volume with a name for its file system. Only volumes that share their space have
     /// the same name. Reply: `Done`.
     FileSystems(Vec<(String, String)>) = [256, 0, 32],
+    /// A datanode sends the path of each volume that has a problem, after every heartbeat while there is one. Reply: `Done`.
+    #[since(10)]
+    ReportVolumeProblems(Vec<(String, node::VolumeProblem)>) = [256, 0, 40],
     /// From a datanode. Reply: `Done`.
     LeftRecords(session_journal::LeftRecords) = [256, 0, 10],
     /// A datanode asks whether it may serve a chunk to the datanode `reader`. Reply: `Done`, or the error `Forbidden`.

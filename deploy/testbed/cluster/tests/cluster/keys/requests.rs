@@ -173,6 +173,7 @@ pub fn meta(scene: &Scene) -> Rows<MetaRequest> {
         Never: KnownRevocations(Vec::new()),
         Never: KnownConfirmations(ConfirmedKeys::ALL),
         Never: FileSystems(Vec::new()),
+        Never: ReportVolumeProblems(Vec::new()),
         Never: MayRead { reader: NODE, chunk: CHUNK },
         Never: VerifyCapability(scene.at.capability.clone()),
         ;
@@ -198,7 +199,7 @@ pub fn meta(scene: &Scene) -> Rows<MetaRequest> {
         Qualified | PartialQuery | LookupAndOpen | OpenCacheStream | TokenStream | ClaimTokens | AnnounceSize | MountState
             | SettleMount | UnsettledMounts | Clients | Rates | Protection | Quota | RegisterUserKey | KeyGroups
             | ConfirmedKeys | Groups | Junctions | Migration | Time | DiskSpace | Duplicates | Paths | LeftRecords
-            | VerifyTicket => Vec::new(),
+            | VerifyTicket | VolumeProblems => Vec::new(),
     }
 }
 
