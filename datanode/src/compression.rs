@@ -102,7 +102,8 @@ pub async fn run(node: Arc<Node>, stop: CancellationToken) {
                 tokio::task::consume_budget().await;
                 continue;
             }
-            if let Err(error) = node.store.blocking(move |store| store.compress(chunk)).await.flatten() {
+            let compressing = node.store.blocking(move |store| store.compress(chunk));
+            if let Err(error) = node.store.unless_blocked(chunk, compressing).await {
                 debug!(%chunk, %error, "cannot compress the replica");
                 entry.failed = Some(begun);
                 without_space += u64::from(matches!(error, StoreError::NoSpace));

@@ -14,7 +14,7 @@ use tracing::{info, warn};
 
 use crate::node::Node;
 use crate::orders::rest;
-use crate::store::{Moved, State};
+use crate::store::{Moved, State, StoreError};
 
 /// How often the datanode checks for draining volumes.
 const LOOK: Duration = Duration::from_secs(1);
@@ -64,7 +64,8 @@ async fn step(node: &Arc<Node>, told: &mut HashMap<ChunkId, Instant>) {
                 continue;
             }
             let begun = Instant::now();
-            match node.store.blocking(move |store| store.move_replica(chunk)).await.flatten() {
+            let moving = node.store.blocking(move |store| store.move_replica(chunk));
+            match node.store.unless_blocked(chunk, moving).await {
                 Ok(Moved::Yes) => {
                     let bytes = node.store.get(chunk).map_or(0, |replica| u64::from(replica.len));
                     tokio::time::sleep(rest(bytes, BYTES_PER_S).saturating_sub(begun.elapsed())).await;
@@ -79,6 +80,8 @@ async fn step(node: &Arc<Node>, told: &mut HashMap<ChunkId, Instant>) {
                     }
                 }
                 Ok(Moved::NotNow | Moved::Needless) => {}
+                // The next step starts again, a second later.
+                Err(StoreError::Stalled) => break,
                 Err(error) => info!(%chunk, %error, "cannot move a replica yet; will retry"),
             }
         }

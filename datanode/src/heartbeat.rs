@@ -209,6 +209,11 @@ impl Link {
         for left in node.outcomes.of(self.group).take_records() {
             tell(&connection, MetaRequest::LeftRecords(left), "failed to send the records of a journal");
         }
+        let problems = node.store.volume_problems();
+        if !problems.is_empty() {
+            // The leader refuses this until the upgrade is finalized.
+            tell(&connection, MetaRequest::ReportVolumeProblems(problems), "failed to report the volumes' problems");
+        }
         if self.obeyed.is_multiple_of(group::BEATS) {
             let request = MetaRequest::FileSystems(node.store.file_systems());
             tell(&connection, request, "failed to report the file systems of the volumes");

@@ -43,7 +43,7 @@ pub use run::{prepare, run};
 #[cfg(any(test, fuzzing))]
 pub use store::fuzz;
 pub use store::{FileReport, VerifyError, directories, verify_file};
-pub use store::{is_on_system_disk, volumes_in_use};
+pub use store::{is_on_system_disk, missing_mount, volumes_in_use};
 
 #[cfg(test)]
 mod scratch;

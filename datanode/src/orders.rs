@@ -22,7 +22,7 @@ use crate::node::Node;
 use crate::pacing::Pacer;
 use crate::replicate::CopyOrder;
 use crate::scrub::{self, Speed};
-use crate::store::{Deleted, RecoveredRecords, StoreError, Verdict};
+use crate::store::{Deleted, ROUND, RecoveredRecords, StoreError, Verdict};
 use crate::upkeep::until;
 use crate::{clock, compaction, replicate, stripe};
 
@@ -42,6 +42,10 @@ const VERIFY_BYTES_PER_S: u64 = 128 << 20;
 /// A compaction or an encoding is paced for this long after its order was accepted. The pacing of earlier orders in the
 /// queue ends sooner, so pacing delays no order by more than this. The leader's deadlines allow for it.
 const PACED_FOR: Duration = Duration::from_secs(30);
+
+/// While a disk is unresponsive, a worker waits this long for an order that has no known connection to that disk. The order
+/// may be reading one of its sources there.
+const UNRELATED_WAIT: Duration = Duration::from_secs(60);
 
 /// The orders that were accepted and have not finished.
 #[derive(Default)]
@@ -227,10 +231,53 @@ async fn work(node: Arc<Node>, queue: Queue) {
             node.orders.put(&node.orders.resting, order);
             continue;
         }
-        let key = key(&order);
-        carry_out(&node, order).instrument(info_span!("command", kind = ?key.0, chunk = %key.1)).await;
-        node.orders.done(key);
+        supervise(&node, order).await;
     }
+}
+
+/// Executes an order, unless it would wait for a stalled disk. If the order blocks on an unresponsive disk, it continues in
+/// a task of its own, so that the worker can serve the other disks.
+async fn supervise(node: &Arc<Node>, order: Order) {
+    let key @ (kind, chunk) = key(&order);
+    let copy_epoch = match &order {
+        Order::Copy { epoch, .. } | Order::CopyToClass { epoch, .. } | Order::Rebuild { epoch, .. } => Some(*epoch),
+        _ => None,
+    };
+    // The leader repeats other orders by itself, but it must know of a failed copy to choose another target.
+    let give_up = || {
+        let reason = StoreError::Stalled.to_string();
+        if let Some(epoch) = copy_epoch {
+            node.outcomes.push(Outcome::CopyFailed { chunk, epoch, reason, bad_sources: Vec::new() });
+        }
+        node.orders.done(key);
+    };
+    if !matches!(kind, Kind::EndAppends | Kind::Scrub) && node.store.would_stall(chunk) {
+        return give_up();
+    }
+    let (owner, began) = (node.clone(), Instant::now());
+    let span = info_span!("command", ?kind, %chunk);
+    let mut running = Box::pin(async move { carry_out(&owner, order).await }.instrument(span));
+    while tokio::time::timeout(ROUND, &mut running).await.is_err() {
+        // A copy can replace a replica of a failed volume without using that disk.
+        let is_blocked =
+            if kind == Kind::Copy { node.store.is_change_blocked(chunk) } else { node.store.is_blocked(chunk) };
+        if !is_blocked && (began.elapsed() < UNRELATED_WAIT || !node.store.has_unresponsive_volume()) {
+            continue;
+        }
+        let is_given_up = is_blocked && kind == Kind::Copy;
+        if is_given_up {
+            give_up();
+        }
+        let node = node.clone();
+        tokio::spawn(until(node.leaving.clone(), async move {
+            running.await;
+            if !is_given_up {
+                node.orders.done(key);
+            }
+        }));
+        return;
+    }
+    node.orders.done(key);
 }
 
 /// Delays the seals of lazily synced replicas, because sealing syncs. It requeues each one, oldest first, when its sync

@@ -1,6 +1,6 @@
 //! Starts a datanode's tasks, and shuts them down gracefully.
 //!
-//! The datanode listens before it has scanned its volumes. If a task ends unexpectedly or a disk hangs, the whole
+//! The datanode listens before it has scanned its volumes. If a task ends unexpectedly or all disks hang, the whole
 //! datanode stops.
 
 use std::sync::Arc;
@@ -121,7 +121,7 @@ async fn live(config: Config, started: oneshot::Sender<()>, shutdown: Cancellati
         Some(ended) = tasks.join_next() => Err(anyhow::anyhow!("a background task ended unexpectedly: {ended:?}")),
         ended = &mut service => Err(anyhow::anyhow!("the data service ended unexpectedly: {ended:?}")),
         // A graceful shutdown is impossible, because each step would wait for the disk.
-        reason = upkeep::find_hanging(&node.store, upkeep::HANGS) => return Err(reason),
+        reason = upkeep::watch_disks(&node.store) => return Err(reason),
     };
 
     // Graceful shutdown: refuse new streams, end append streams with the reason, and tell every namenode so that

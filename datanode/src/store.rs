@@ -27,11 +27,13 @@ mod frame_cache;
 mod frame_search;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+mod gates;
 mod index;
 mod journal;
 mod labels;
 mod lazy_sync;
 mod local;
+mod mounts;
 mod packed;
 mod put_back;
 mod read;
@@ -44,6 +46,7 @@ mod trash;
 mod verify;
 mod volume;
 mod volumes;
+mod watch;
 
 use std::collections::HashMap;
 use std::io;
@@ -59,7 +62,7 @@ use dfs_rpc::encryption::Encryption;
 use dfs_rpc::{DataDir, DataDirError};
 use futures::TryFutureExt;
 use futures::future::BoxFuture;
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use parking_lot::{Mutex, RwLock};
 use tokio::time::Instant;
 use tracing::{error, warn};
 
@@ -71,11 +74,12 @@ use chunks::{Chunks, Form};
 use copy::Copying;
 use descriptors::Descriptors;
 use frame_cache::FrameCache;
+use gates::{Gate, Gates};
 use labels::Labels;
 use put_back::Rejected;
 use register::{Found, Known, Register};
 use sync_latency::SyncLatencyMeter;
-pub use volume::{Purpose, is_on_system_disk};
+pub use volume::Purpose;
 use volume::{Volume, sync_dir};
 
 pub use append::{OpenChunk, SyncPace};
@@ -86,13 +90,12 @@ pub use copy::Incoming;
 pub use error::StoreError;
 pub use format::State;
 pub use journal::RecoveredRecords;
+pub use mounts::{is_on_system_disk, missing_mount};
 pub use read::Reader;
 pub use seal::Deleted;
 pub use verify::{FileReport, Verdict, VerifyError, verify_file};
 pub use volumes::{Moved, VolumeError};
-
-/// The number of gates, which are striped locks on chunks. It is large enough that two chunks rarely share one.
-const GATES: u64 = 64;
+pub use watch::{HUNG_S, ROUND};
 
 pub struct Store {
     cluster: ClusterId,
@@ -107,7 +110,7 @@ pub struct Store {
     copying: Copying,
     /// A thread holds a chunk's gate while it creates, seals, replaces or deletes the chunk's file, or marks it as
     /// damaged.
-    gates: Vec<Mutex<()>>,
+    gates: Gates,
     register: Mutex<Register>,
     labels: RwLock<Labels>,
     /// The forming of the cluster that the volumes were last checked against.
@@ -179,7 +182,7 @@ impl Store {
             descriptors: Descriptors::default(),
             open: Mutex::default(),
             copying: Copying::default(),
-            gates: (0..GATES).map(|_| Mutex::default()).collect(),
+            gates: Gates::default(),
             register: Mutex::new(register),
             labels: RwLock::new(Labels::load(&config.data_dir)?),
             forming: Mutex::default(),
@@ -267,7 +270,7 @@ impl Store {
         ScrubStatus { damaged: self.damaged.load(Ordering::Relaxed), ..self.chunks.scrubbed(period_s, asked_s) }
     }
 
-    /// The status of the volumes, as of the last `maintain`.
+    /// The status of the volumes, as of their last maintenance.
     pub fn volume_status(&self) -> Vec<VolumeStatus> {
         let volumes = self.volumes();
         let counts = self.chunks.counts(volumes.len());
@@ -281,43 +284,35 @@ impl Store {
         in_use.filter_map(|volume| Some((volume.path().display().to_string(), volume.file_system.clone()?))).collect()
     }
 
-    /// Checks that each volume is still present and writable, refreshes its free space, and purges the replicas that
-    /// were moved to the trash before `trash_before_s`.
-    pub fn maintain(&self, trash_before_s: u64) {
-        self.descriptors.sweep(|chunk| self.chunks.get(chunk));
-        for volume in self.working_volumes() {
-            if let Err(reason) = self.probe(&volume) {
-                self.fail_volume(&volume, reason);
-                continue;
-            }
-            let done = volume.refresh_space().and_then(|()| volume.empty_trash(trash_before_s));
-            if let Err(error) = done.and_then(|_| self.compact_index(&volume)) {
-                warn!(volume = %volume.path().display(), %error, "volume maintenance failed");
-            }
+    /// Checks that a volume is still present and writable, refreshes its free space, and purges the replicas that were
+    /// moved to its trash before `trash_before_s`.
+    pub fn maintain_volume(&self, number: usize, trash_before_s: u64) {
+        let Some(volume) = self.working_volumes().find(|volume| volume.number == number) else { return };
+        if let Err(reason) = volume.probe() {
+            self.fail_volume(&volume, reason);
+        } else if let Err(error) = volume.maintain_space(trash_before_s).and_then(|()| self.compact_index(&volume)) {
+            warn!(volume = %volume.path().display(), %error, "volume maintenance failed");
         }
     }
 
-    fn probe(&self, volume: &Volume) -> Result<(), String> {
-        #[cfg(test)]
-        drop(self.faults.hanging.lock());
-        volume.probe()
+    /// Closes the cached files that no reader has used recently.
+    pub fn close_unused_files(&self) {
+        self.descriptors.sweep(|chunk| self.chunks.get(chunk));
     }
 
-    /// Blocks until the volume responds to a probe.
-    pub fn await_answer(&self, volume: usize) {
-        let volume = self.volumes.read().get(volume).cloned();
-        // `maintain` reports any fault of the volume.
-        let _ = volume.map(|volume| self.probe(&volume));
+    /// Blocks while another thread changes the register of volumes.
+    pub fn await_register(&self) {
+        drop(self.register.lock());
     }
 
-    fn gate(&self, chunk: ChunkId) -> MutexGuard<'_, ()> {
-        self.gates[(chunk.0 % GATES) as usize].lock()
+    fn gate(&self, chunk: ChunkId) -> Gate<'_> {
+        self.gates.lock(chunk)
     }
 
     /// Panics unless the chunk's gate is locked. It cannot tell which thread holds the lock.
     #[track_caller]
     fn assert_gated(&self, chunk: ChunkId) {
-        assert!(self.gates[(chunk.0 % GATES) as usize].is_locked(), "chunk {chunk} must change only under its gate");
+        assert!(self.gates.held_for(chunk).is_some(), "chunk {chunk} must change only under its gate");
     }
 
     /// All volumes by number, including the retired ones.
@@ -340,18 +335,24 @@ impl Store {
         #[cfg(test)]
         self.faults.take(Access::Sync).map_or(Ok(()), Err).map_err(|e| self.fault(volume, Access::Sync, e))?;
         let started = Instant::now();
+        let pending = volume.watch.begin();
         let synced = file.sync();
+        drop(pending);
         let ended = Instant::now();
         self.sync_latency.note(ended - started, ended);
         TOTALS.sync.record(ended - started);
-        synced.map_err(|e| self.fault(volume, Access::Sync, e))
+        synced.map_err(|e| self.fault(volume, Access::Sync, e))?;
+        // The volume may have failed while the sync was hanging.
+        volume.check()
     }
 
     /// Makes the entries of the chunk's directory durable.
     fn sync_folder(&self, volume: &Volume, chunk: ChunkId) -> Result<(), StoreError> {
         #[cfg(test)]
         self.faults.take(Access::Sync).map_or(Ok(()), Err).map_err(|e| self.fault(volume, Access::Sync, e))?;
-        sync_dir(&volume.chunk_dir(chunk)).map_err(|e| self.fault(volume, Access::Sync, e))
+        let _pending = volume.watch.begin();
+        sync_dir(&volume.chunk_dir(chunk)).map_err(|e| self.fault(volume, Access::Sync, e))?;
+        volume.check()
     }
 
     /// The recent sync latency of the disks.
@@ -364,6 +365,7 @@ impl Store {
         volume.check()?;
         #[cfg(test)]
         self.faults.take(Access::Write).map_or(Ok(()), Err).map_err(|e| self.fault(volume, Access::Write, e))?;
+        let _pending = volume.watch.begin();
         write().map_err(|e| self.fault(volume, Access::Write, e))
     }
 
@@ -375,6 +377,7 @@ impl Store {
         // After a failed sync, the kernel may drop the dirty pages and report success for the next attempt. A failed
         // sync therefore fails the volume even if the disk is only full.
         if access == Access::Write && error::is_full(&source) {
+            volume.note_refusal(&source);
             return StoreError::NoSpace;
         }
         let what = if access == Access::Write { "write" } else { "sync" };
@@ -475,7 +478,7 @@ fn open_volume(
         Found::Known(Some(reason)) => return Ok(Volume::failed(number, dir, reason)),
         Found::Stranger => bail!("{} contains a different volume than the one registered for this path", dir.display()),
     }
-    let mounted = !volume::is_on_system_disk(&dir);
+    let mounted = !is_on_system_disk(&dir);
     if register.known(&dir).is_some_and(|known| known.mounted != mounted) {
         register.change(&dir, |known| known.mounted = mounted).context("cannot register the volume")?;
     }
@@ -507,8 +510,6 @@ mod faults {
     #[derive(Default)]
     pub struct Faults {
         planned: Mutex<Vec<(Access, usize, i32)>>,
-        /// While this lock is held, every volume hangs.
-        pub hanging: Mutex<()>,
         /// The chunk files that were opened to find out what they hold.
         pub examined: std::sync::atomic::AtomicUsize,
     }

@@ -1,6 +1,7 @@
 //! Tests whole datanodes in one process, over real QUIC on loopback, with a scripted namenode.
 
 mod compaction;
+mod frozen_disk;
 pub mod overlap;
 mod pacing;
 mod previous_release;

@@ -2,21 +2,28 @@
 //!
 //! The trash expires only by a clock that has been compared with the leader's.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::limits::DIGEST_SHARDS;
 use dfs_proto::msg::groups::GroupId;
-use futures::future::join_all;
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use crate::node::Node;
-use crate::store::Store;
+use crate::store::{HUNG_S, ROUND, Store};
 
-/// This equals the kernel's timeout for hung tasks. A disk that is only busy responds sooner.
-pub const HANGS: Duration = Duration::from_secs(120);
+/// How long a round of maintenance waits for its volumes. A volume that takes longer skips rounds until it has finished.
+const VOLUME_WAIT: Duration = Duration::from_millis(500);
+
+/// How long the datanode tries to record the failure of a hung volume before it continues to watch the others.
+const RECORD_WAIT: Duration = Duration::from_secs(5);
+
+/// How often the datanode checks that it still has a thread for disk work.
+const THREAD_CHECK_INTERVAL: Duration = Duration::from_secs(12);
 
 /// The number of replicas that `check_indexed` checks between two pauses, and the pause as a multiple of the time that
 /// they took.
@@ -47,26 +54,28 @@ pub async fn check_indexed(store: &Arc<Store>) {
 /// Syncs written bytes within the sync interval plus the duration of one sync. Lazily synced replicas may wait longer.
 pub async fn sync_lazily(node: Arc<Node>, stop: CancellationToken) {
     let mut rounds = Rounds::every(node.config.sync_interval_ms, stop);
+    let mut jobs = VolumeJobs::default();
     while rounds.next().await {
-        if let Err(error) = node.store.blocking(|store| store.sync_due()).await {
-            warn!(%error, "cannot sync open chunks");
-        }
+        jobs.run(&node.store, node.store.volumes_with_open_chunks(), Store::sync_due).await;
     }
 }
 
 /// Refreshes the figures for heartbeats, purges expired trash, and closes idle extra connections.
 pub async fn maintain_volumes(node: Arc<Node>, stop: CancellationToken) {
     let mut rounds = Rounds::every(node.config.heartbeat_interval_ms, stop);
+    let mut jobs = VolumeJobs::default();
     while rounds.next().await {
         node.pool.close_unused(Duration::MAX);
         // The trash does not expire by a clock that has not been compared with the leader's.
         let times = GroupId::all().filter_map(|group| Some(node.leader_clock(group)?.earliest().secs));
         let now_s = times.min().map_or(0, |secs| u64::try_from(secs).unwrap_or(0));
         let trash_before_s = now_s.saturating_sub(node.config.trash_delay_s);
+        let maintain = move |store: &Store, volume: usize| store.maintain_volume(volume, trash_before_s);
+        jobs.run(&node.store, node.store.usable_volumes(), maintain).await;
         let (period_s, asked_s) = (node.config.scrub_period_s, node.scrub.asked_s());
         let config = node.config.clone();
         let maintained = node.store.blocking(move |store| {
-            store.maintain(trash_before_s);
+            store.close_unused_files();
             (store.take_late(&config), store.scrub_status(period_s, asked_s))
         });
         match maintained.await {
@@ -93,20 +102,75 @@ pub async fn unlock_volumes(node: Arc<Node>, stop: CancellationToken) {
     }
 }
 
-/// Returns when a disk has not responded for `patience`, not even with an error. A cloud volume or a failing controller
-/// can hang like that. Such a disk blocks every thread that uses it, and eventually all threads of the process. The
-/// datanode must then exit, because only then does the leader consider it dead and copy its replicas.
-pub async fn find_hanging(store: &Arc<Store>, patience: Duration) -> anyhow::Error {
+/// Fails each volume whose disk hangs. Returns only if the datanode cannot continue without that disk. It must then exit,
+/// because only then does the leader consider it dead and copy its replicas.
+pub async fn watch_disks(store: &Arc<Store>) -> anyhow::Error {
+    tokio::select! {
+        biased;
+        error = fail_hung_volumes(store) => error,
+        error = find_blocked_store(store) => error,
+    }
+}
+
+async fn fail_hung_volumes(store: &Arc<Store>) -> anyhow::Error {
     loop {
-        let answer = |volume| store.blocking(move |store| store.await_answer(volume));
-        let answers = join_all(store.usable_volumes().into_iter().map(answer));
-        if tokio::time::timeout(patience, answers).await.is_err() {
-            return anyhow::anyhow!(
-                "a disk of this datanode has not responded for {} s; check the disks, then restart the datanode",
-                patience.as_secs()
-            );
+        tokio::time::sleep(ROUND).await;
+        for volume in store.watch_round() {
+            let hang = format!("the disk of volume {} has not responded for {HUNG_S} s", volume.path().display());
+            // An outage of shared storage stalls all disks of all datanodes. If they failed, an administrator would have
+            // to add each one again.
+            if store.is_unresponsive() {
+                return anyhow::anyhow!(
+                    "{hang}, and no other volume works; check the disks, then restart the datanode"
+                );
+            }
+            let _ = tokio::time::timeout(RECORD_WAIT, store.blocking(move |store| store.fail_hung(&volume))).await;
+            // The first scan waits for every volume.
+            if !store.is_scanned() {
+                return anyhow::anyhow!("{hang}; restart the datanode, which then continues without that volume");
+            }
         }
-        tokio::time::sleep(patience / 10).await;
+    }
+}
+
+/// Returns when hanging disks have blocked all threads, or a thread that holds the register, which heartbeats need.
+async fn find_blocked_store(store: &Arc<Store>) -> anyhow::Error {
+    while tokio::time::timeout(Duration::from_secs(HUNG_S), store.blocking(Store::await_register)).await.is_ok() {
+        tokio::time::sleep(THREAD_CHECK_INTERVAL).await;
+    }
+    anyhow::anyhow!("a disk has blocked the whole datanode for {HUNG_S} s; check the disks, then restart the datanode")
+}
+
+/// Runs a periodic job for each volume on a thread of its own, so that a disk that hangs does not stop the others.
+#[derive(Default)]
+struct VolumeJobs {
+    /// The jobs of earlier rounds that had not finished in time, by volume number.
+    late: BTreeMap<usize, JoinHandle<()>>,
+}
+
+impl VolumeJobs {
+    async fn run(
+        &mut self,
+        store: &Arc<Store>,
+        volumes: impl IntoIterator<Item = usize>,
+        job: impl Fn(&Store, usize) + Copy + Send + 'static,
+    ) {
+        self.late.retain(|_, task| !task.is_finished());
+        let mut started = Vec::new();
+        for volume in volumes {
+            if !self.late.contains_key(&volume) {
+                let store = store.clone();
+                started.push((volume, tokio::task::spawn_blocking(move || job(&store, volume))));
+            }
+        }
+        let deadline = Instant::now() + VOLUME_WAIT;
+        for (volume, mut task) in started {
+            match tokio::time::timeout_at(deadline, &mut task).await {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => warn!(volume, %error, "volume maintenance failed"),
+                Err(_) => drop(self.late.insert(volume, task)),
+            }
+        }
     }
 }
 

@@ -93,7 +93,7 @@ async fn open(
     crate::approvals::require_client(peer)?;
     super::admission::admit(node, peer, &request.capability, chunk, access).await?;
     node.clients.note_request();
-    let opened = node.store.blocking(move |store| store.local_file(chunk)).await??;
+    let opened = node.store.unless_blocked(chunk, node.store.blocking(move |store| store.local_file(chunk))).await?;
     // A descriptor reads the whole file, including what is appended later.
     let is_allowed = access.allows(Access::Read)
         || (access.allows(Access::Range { offset: 0, len: opened.0.len })

@@ -126,7 +126,7 @@ fn refusal(error: VolumeError) -> WireError {
         | VolumeError::OtherDisk(_)
         | VolumeError::NoChunks(_)
         | VolumeError::OtherForming(_) => ErrorKind::NotEmpty,
-        VolumeError::Encryption(_) | VolumeError::NotJoined => ErrorKind::Unavailable,
+        VolumeError::Encryption(_) | VolumeError::NotJoined | VolumeError::Unresponsive(_) => ErrorKind::Unavailable,
         VolumeError::Only(_) | VolumeError::NotMounted(_) => ErrorKind::NotSupported,
         VolumeError::DataDir(DataDirError::NotOurs(_) | DataDirError::Foreign { .. } | DataDirError::InUse(_)) => {
             ErrorKind::NotEmpty

@@ -244,7 +244,8 @@ async fn open(node: &Arc<Node>, client: Client, request: &Request) -> Result<(Re
     .await
 }
 
-/// Runs `read` on a disk thread when it is the client's turn.
+/// Runs `read` on a disk thread when it is the client's turn. It gives up on an unresponsive disk, because the read holds
+/// memory that the reads of other disks need.
 async fn on_disk<T: Send + 'static>(
     node: Arc<Node>,
     client: Client,
@@ -252,12 +253,15 @@ async fn on_disk<T: Send + 'static>(
     bytes: usize,
     read: impl FnOnce(&Store) -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, StoreError> {
-    let permit = node.queues.disk(node.store.get(chunk).map(|replica| replica.volume), client, bytes).await;
-    let work = move |store: &Store| {
-        let _permit = permit;
-        read(store)
+    let in_turn = async {
+        let permit = node.queues.disk(node.store.get(chunk).map(|replica| replica.volume), client, bytes).await;
+        let work = move |store: &Store| {
+            let _permit = permit;
+            read(store)
+        };
+        node.store.blocking(work).await
     };
-    node.store.blocking(work).await?
+    node.store.unless_blocked(chunk, in_turn).await
 }
 
 /// Schedules a full verification of a replica that could not be read. The verification reports any damage.

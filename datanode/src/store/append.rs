@@ -1,5 +1,6 @@
 //! Creates chunks, appends to them and syncs them.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -101,6 +102,7 @@ impl Store {
         }
         let volume = &self.choose_volume(u64::from(CHUNK_MAX), Target::ANY)?;
         volume.take_space(NEW_CHUNK_SPACE, Purpose::Data)?;
+        volume.take_inode(Purpose::Data)?;
         let path = volume.chunk_path(chunk);
         let header = Header::open(self.cluster, chunk, epoch);
         // A lazily synced replica must stay in the page cache, so it gets no direct writes.
@@ -160,10 +162,12 @@ impl Store {
         let end = open.end_of(frames, start.max(self.chunks.get(open.chunk).map_or(0, |replica| replica.len)))?;
         open.volume.take_space(u64::from(end - start), Purpose::Data)?;
         if end > open.preallocated.load(Ordering::Relaxed).max(PREALLOCATED_FROM)
+            && open.volume.frees_preallocations()
             && open.volume.free_bytes() >= PREALLOCATION_SPACE
         {
             let until = (end + end.min(PREALLOCATED_MAX)).min(CHUNK_MAX);
             open.preallocated.fetch_max(until, Ordering::Relaxed);
+            let _pending = open.volume.watch.begin();
             open.file.preallocate(start, until);
         }
         let is_written = self.write(&open.volume, || open.file.write_direct(frames))?;
@@ -188,7 +192,12 @@ impl Store {
         })?;
         (tail.frames, tail.len) = (count, end);
         open.volume.note_append(Instant::now());
-        self.chunks.update(open.chunk, |replica| (replica.frames, replica.len, replica.whole) = (count, end, end));
+        self.chunks.update(open.chunk, |replica| {
+            // If the write has hung until its volume failed, a copy on another volume may have replaced the replica.
+            if replica.volume == open.volume.number {
+                (replica.frames, replica.len, replica.whole) = (count, end, end);
+            }
+        });
         Ok(end)
     }
 
@@ -243,20 +252,30 @@ impl Store {
         }
     }
 
-    /// Syncs every open chunk that has unsynced bytes.
+    /// Syncs every open chunk that has unsynced bytes, unless its volume is unresponsive.
     pub fn sync_all_open(&self) {
-        self.sync_those(|_| true);
+        self.sync_those(|open| !open.volume.watch.is_unresponsive());
     }
 
-    /// As `sync_all_open`, but skips the lazily synced replicas that are not due yet.
-    pub fn sync_due(&self) {
-        self.sync_those(|open| !open.rests());
+    /// The numbers of the volumes that have open chunks.
+    pub fn volumes_with_open_chunks(&self) -> BTreeSet<usize> {
+        self.open.lock().values().map(|open| open.volume.number).collect()
+    }
+
+    /// Syncs the open chunks of one volume, except the lazily synced replicas that are not due yet.
+    pub fn sync_due(&self, volume: usize) {
+        self.sync_those(|open| open.volume.number == volume && !open.rests());
     }
 
     /// Whether the chunk is a lazily synced replica whose sync is not due yet.
     pub fn rests(&self, chunk: ChunkId) -> bool {
         let open = self.open.lock().get(&chunk).cloned();
         open.is_some_and(|open| open.rests())
+    }
+
+    /// Forgets an open chunk. Closing a file can wait for its disk, so that happens after the lock is released.
+    pub(super) fn close(&self, chunk: ChunkId) {
+        let _closed = self.open.lock().remove(&chunk);
     }
 
     /// Syncs the open chunks that `due` selects, and closes the files whose appends have ended.
@@ -270,7 +289,7 @@ impl Store {
             }
             let over = open.over.load(Ordering::Acquire);
             if over && (open.synced() == open.tail.lock().len || open.volume.check().is_err()) {
-                self.open.lock().remove(&open.chunk);
+                self.close(open.chunk);
             }
         }
     }
@@ -328,10 +347,10 @@ impl OpenChunk {
         self.pace == SyncPace::Lazy
     }
 
+    /// Async tasks call this, so it must not wait for a write, which may hang.
     fn rests(&self) -> bool {
-        let unsynced = self.synced() < self.tail.lock().len;
         self.is_lazy()
-            && unsynced
+            && self.tail.try_lock().is_none_or(|tail| self.synced() < tail.len)
             && lazy_sync::may_rest(*self.synced_at.lock(), self.volume.last_append(), Instant::now())
     }
 
@@ -341,9 +360,13 @@ impl OpenChunk {
         self.over.store(true, Ordering::Release);
     }
 
-    /// As `end_of_stream`, but waits for a write in progress, so that nothing is appended after it returns.
+    /// As `end_of_stream`, but waits for a write in progress, so that nothing is appended after it returns. It does not
+    /// wait for a volume that has failed and hangs, because the replica there no longer counts.
     pub(super) fn stop(&self) {
         self.end_of_stream();
+        if self.volume.check().is_err() && self.volume.watch.is_unresponsive() {
+            return;
+        }
         drop(self.staging.write());
         drop(self.tail.lock());
     }

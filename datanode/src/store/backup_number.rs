@@ -16,7 +16,7 @@ impl Store {
     }
 
     pub fn record_backup_number(&self, group: GroupId, number: u64) {
-        for volume in self.working_volumes().filter(|volume| read(volume, group) != number) {
+        for volume in self.responsive_volumes().filter(|volume| read(volume, group) != number) {
             if let Err(error) = volume.replace_file(&name(group), &format!("{number}\n")) {
                 warn!(volume = %volume.path().display(), %error, "cannot save the number of the newest backup");
             }

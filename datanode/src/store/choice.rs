@@ -43,6 +43,11 @@ impl Store {
             candidates = with_space(None);
         }
         let next = self.rotation.lock().pick(&candidates).map(|number| &all[number]);
+        // A writer must not be told that the datanode is full while a volume with space is only stalled.
+        let has_space = |volume: &Volume| !volume.is_draining() && volume.free_bytes() >= bytes.max(1);
+        if next.is_none() && self.working_volumes().any(|volume| volume.watch.is_stalled() && has_space(&volume)) {
+            return Err(StoreError::Stalled);
+        }
         let emptiest = || usable().filter(|_| !target.strict).max_by_key(|volume| volume.free_bytes());
         next.or_else(emptiest).cloned().ok_or(StoreError::NoSpace)
     }

@@ -1,7 +1,8 @@
 //! Incoming copies. A copy is written outside the chunk directories, and becomes a replica only when it is complete and
 //! synced.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::fs;
 use std::io;
 use std::ops::Range;
@@ -12,6 +13,7 @@ use bytes::Bytes;
 use dfs_proto::limits::CHUNK_FRAMES_MAX;
 use dfs_proto::{ChunkId, Epoch, FrameHeader};
 use parking_lot::Mutex;
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::choice::Target;
 use super::chunk_file::{BATCH_BYTES, ChunkFile, ReadFault};
@@ -22,10 +24,10 @@ use super::volumes::Moved;
 use super::{Form, Replica, Store};
 use crate::clock;
 
-/// The chunks that have an incoming copy. A repair, a compaction and a move between volumes can target the same chunk,
-/// and on one volume they would write to the same file.
+/// The chunks that have an incoming copy, each with its volume. A repair, a compaction and a move between volumes can
+/// target the same chunk, and on one volume they would write to the same file.
 #[derive(Clone, Default)]
-pub(super) struct Copying(Arc<Mutex<HashSet<ChunkId>>>);
+pub(super) struct Copying(Arc<Mutex<HashMap<ChunkId, Arc<Volume>>>>);
 
 /// Excludes other incoming copies of the same chunk until it is dropped.
 struct Claim {
@@ -79,10 +81,11 @@ impl Store {
         len: u32,
         purpose: Option<Purpose>,
     ) -> Result<Incoming, StoreError> {
-        let claim = self.copying.claim(chunk)?;
+        let claim = self.copying.claim(chunk, volume)?;
         if let Some(purpose) = purpose {
             volume.take_space(u64::from(len), purpose)?;
         }
+        volume.take_inode(purpose.unwrap_or(Purpose::Compaction))?;
         let path = volume.incoming_path(chunk);
         let file = self.write(volume, || {
             // An earlier attempt may have failed to remove its file.
@@ -242,14 +245,28 @@ impl Incoming {
 impl Drop for Incoming {
     fn drop(&mut self) {
         // After publication, the path no longer exists. If the removal fails, the next start removes the file.
-        let _ = fs::remove_file(&self.path);
+        let remove = || {
+            let _pending = self.volume.watch.begin();
+            let _ = fs::remove_file(&self.path);
+        };
+        // An async task drops a copy that has failed, and a disk that hangs must not take the runtime's thread with it.
+        match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+            Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(remove),
+            _ => remove(),
+        }
     }
 }
 
 impl Copying {
-    fn claim(&self, chunk: ChunkId) -> Result<Claim, StoreError> {
-        let free = self.0.lock().insert(chunk);
-        free.then(|| Claim { copying: self.clone(), chunk }).ok_or(StoreError::Copying(chunk))
+    fn claim(&self, chunk: ChunkId, volume: &Arc<Volume>) -> Result<Claim, StoreError> {
+        let mut claimed = self.0.lock();
+        let Entry::Vacant(entry) = claimed.entry(chunk) else { return Err(StoreError::Copying(chunk)) };
+        entry.insert(volume.clone());
+        Ok(Claim { copying: self.clone(), chunk })
+    }
+
+    pub(super) fn volume_of(&self, chunk: ChunkId) -> Option<Arc<Volume>> {
+        self.0.lock().get(&chunk).cloned()
     }
 }
 

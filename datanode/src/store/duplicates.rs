@@ -28,7 +28,7 @@ impl Store {
             (kept, left, is_verified) = (left, kept, true);
         }
         if kept.volume == found.volume {
-            self.open.lock().remove(&chunk);
+            self.close(chunk);
             self.chunks.put(chunk, kept);
         }
         if is_verified && kept.state == State::Sealed && left.epoch <= kept.epoch {

@@ -41,6 +41,8 @@ pub enum StoreError {
     NoSpace,
     #[error("volume {} has failed: {reason}", .path.display())]
     VolumeFailed { path: PathBuf, reason: String },
+    #[error("a disk of this datanode is not responding")]
+    Stalled,
     #[error("the volumes are still being scanned")]
     NotScanned,
     /// An I/O error that does not indicate a disk fault, such as too many open files.
@@ -80,7 +82,7 @@ impl StoreError {
             StoreError::Full(_) => ErrorKind::FileTooLarge,
             StoreError::NotSealed(_) | StoreError::Compressed(_) => ErrorKind::NotSupported,
             StoreError::NoSpace => ErrorKind::NoSpace,
-            StoreError::NotScanned | StoreError::Copying(_) => ErrorKind::Unavailable,
+            StoreError::NotScanned | StoreError::Copying(_) | StoreError::Stalled => ErrorKind::Unavailable,
             StoreError::VolumeFailed { .. } | StoreError::Io { .. } => ErrorKind::Internal,
         }
     }

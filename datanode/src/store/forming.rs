@@ -42,6 +42,11 @@ impl Store {
     /// Checks every usable volume against a namenode's cluster, and then records the forming on each. Returns whether all
     /// have recorded it.
     pub fn join(&self, cluster: Forming) -> Result<bool, ForeignVolume> {
+        // Heartbeats wait for this call, so it does not repeat a check while that could hang.
+        let is_checked = self.forming.lock().is_some_and(|known| known.at == cluster.at);
+        if is_checked && self.working_volumes().any(|volume| volume.watch.is_stalled()) {
+            return Ok(false);
+        }
         // No volume is added meanwhile.
         let _register = self.register.lock();
         let volumes: Vec<_> = self.working_volumes().collect();

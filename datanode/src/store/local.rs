@@ -26,6 +26,8 @@ impl Store {
         if file.layout().is_some() {
             return Err(StoreError::Compressed(chunk));
         }
+        let volume = self.volume_of(&replica);
+        let _pending = volume.watch.begin_read()?;
         let frames = file.index(replica.frames).map_err(|fault| StoreError::damaged(chunk, &fault))?;
         let described = LocalChunk { len: replica.len, data_start: data_offset(0), frames: replica.frames };
         Ok((described, file.into_file(), frames))

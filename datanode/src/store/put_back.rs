@@ -30,7 +30,7 @@ impl Store {
         if len == 0 || before.is_some_and(|replica| replica.state != State::Damaged && !replica.lost) {
             return;
         }
-        for volume in self.working_volumes().filter(|volume| volume.is_scanned()) {
+        for volume in self.responsive_volumes().filter(|volume| volume.is_scanned()) {
             let Some((found, stamp)) = self.verified_file(&volume, chunk, epoch, len) else { continue };
             let _gate = self.gate(chunk);
             let Ok(file) = ChunkFile::open(&volume.chunk_path(chunk), chunk) else { continue };

@@ -1,6 +1,7 @@
 //! Reads a range of a chunk. Digests are not checked here: they are sent with the frames, and the receiver checks them.
 
 use std::io;
+use std::sync::Arc;
 
 use dfs_proto::msg::data::SHORT_READ_MAX;
 use dfs_proto::{ChunkId, Epoch, FrameHeader};
@@ -9,6 +10,7 @@ use dfs_rpc::virtual_time::Cost;
 use super::chunk_file::{BATCH_BYTES, Batch, ChunkFile, Stamp};
 use super::error::StoreError;
 use super::format::State;
+use super::watch::Watch;
 use super::{Replica, Store};
 
 /// A request counts as cached if this many of its short ranges are.
@@ -18,6 +20,8 @@ const PROBES: usize = 4;
 /// deleted.
 pub struct Reader {
     chunk: ChunkId,
+    /// Of the replica's volume. The volume itself would keep its directory locked for as long as the reader exists.
+    watch: Arc<Watch>,
     file: ChunkFile,
     /// The replica's state when the reader was opened.
     pub replica: Replica,
@@ -92,10 +96,13 @@ impl Store {
         offset: u32,
         len: u32,
     ) -> Result<Reader, StoreError> {
+        let watch = self.volume_of(&replica).watch.clone();
+        let pending = watch.begin_read()?;
         let stamp = stamp.filter(|_| replica.state == State::Sealed);
         let index = stamp.and_then(|stamp| self.frame_cache.get_or_load(chunk, &file, stamp, replica.frames, len));
         let file = file.with_index(index.unwrap_or_default());
-        let mut reader = Reader { chunk, file, replica, next: 0, reached: 0, end: 0 };
+        drop(pending);
+        let mut reader = Reader { chunk, watch, file, replica, next: 0, reached: 0, end: 0 };
         reader.seek(offset, len)?;
         Ok(reader)
     }
@@ -103,6 +110,8 @@ impl Store {
     /// Opens the file of a replica, and follows it if it has just moved to another volume.
     pub(super) fn open_to_read(&self, chunk: ChunkId, replica: &Replica) -> Result<ChunkFile, StoreError> {
         Cost::OpenedFiles.add(1);
+        let volume = self.volume_of(replica);
+        let _pending = volume.watch.begin_read()?;
         let open = |replica: &Replica| {
             let plain_inode =
                 (replica.inode != 0 && !replica.unchecked && !replica.form.is_packed()).then_some(replica.inode);
@@ -122,9 +131,10 @@ impl Reader {
     /// Prefetches the frames of several short ranges, so that the disk reads them concurrently. The ranges are offsets
     /// and lengths. This is only advice, so errors are left to the reads.
     pub fn announce(&self, ranges: &[(u32, u32)]) {
-        if self.file.layout().is_some() {
+        if ranges.len() < 2 || self.file.layout().is_some() {
             return;
         }
+        let Ok(_pending) = self.watch.begin_read() else { return };
         let Replica { frames, len: chunk_len, .. } = self.replica;
         let frame_at = |at| self.file.find_frame(at, frames, chunk_len).and_then(|number| self.file.entry(number));
         for (offset, len) in to_announce(ranges, |offset| self.file.is_cold(offset)) {
@@ -136,6 +146,7 @@ impl Reader {
 
     /// Continues with another range of the chunk.
     pub fn seek(&mut self, offset: u32, len: u32) -> Result<(), StoreError> {
+        let _pending = self.watch.begin_read()?;
         let found = self.file.find_frame(offset, self.replica.frames, self.replica.len);
         self.next = found.map_err(|fault| StoreError::damaged(self.chunk, &fault))?;
         (self.reached, self.end) = (0, offset.saturating_add(len));
@@ -157,6 +168,7 @@ impl Reader {
         if self.is_done() {
             return Ok(None);
         }
+        let _pending = self.watch.begin_read()?;
         let batch = self.file.load(self.next, self.replica.frames, self.end, BATCH_BYTES);
         let batch = batch.map_err(|fault| StoreError::reading(self.chunk, fault))?;
         self.next = batch.next();

@@ -76,6 +76,11 @@ impl Register {
         Ok(register)
     }
 
+    /// The datanode's data directory.
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
     pub fn volumes(&self) -> &[Known] {
         &self.volumes
     }

@@ -38,6 +38,7 @@ impl Store {
 
     /// Reads one volume into the table.
     pub(super) fn scan_volume(&self, volume: &Arc<Volume>) {
+        self.record_mount_point(volume);
         let mut files = match volume.chunk_files() {
             Ok(files) => files,
             Err(error) => {
@@ -109,7 +110,9 @@ impl Store {
             other => return Ok(other),
         };
         let volume = self.volume_of(&indexed);
+        let pending = volume.watch.begin_read()?;
         let found = self.examine(&volume, chunk, indexed.inode).map_err(StoreError::opening)?;
+        drop(pending);
         let checked = self.chunks.update(chunk, |replica| {
             *replica = Replica {
                 verified_s: found.verified_s.min(replica.verified_s),
@@ -143,6 +146,7 @@ impl Store {
         let volume = self.volume_of(replica);
         if let Some(record) = replica.record().filter(|_| volume.check().is_ok()) {
             // Without the record, the next start opens the file.
+            let _pending = volume.watch.begin();
             let _ = volume.index.append(chunk, record);
         }
     }
@@ -160,6 +164,7 @@ impl Store {
 
     /// Rewrites a volume's index if most of its records are superseded.
     pub(super) fn compact_index(&self, volume: &Volume) -> io::Result<()> {
+        let _pending = volume.watch.begin();
         volume.index.compact(|| {
             let replicas = self.chunks.on_volume(volume.number).into_iter();
             replicas.filter_map(|(chunk, replica)| Some((chunk, replica.record()?))).collect()
@@ -168,7 +173,10 @@ impl Store {
 
     fn examine_patiently(&self, volume: &Volume, chunk: ChunkId, inode: u64) -> Replica {
         for _ in 0..SHORTAGE_ATTEMPTS {
-            match self.examine(volume, chunk, inode) {
+            let pending = volume.watch.begin();
+            let examined = self.examine(volume, chunk, inode);
+            drop(pending);
+            match examined {
                 Ok(replica) => return replica,
                 Err(_) => std::thread::sleep(SHORTAGE_PAUSE),
             }

@@ -141,7 +141,7 @@ impl Store {
         if let Some(sealed) = sealed {
             self.index(chunk, &sealed);
         }
-        self.open.lock().remove(&chunk);
+        self.close(chunk);
         Ok(Sealed::Now)
     }
 
@@ -188,7 +188,7 @@ impl Store {
                 State::Open => info!(%chunk, len = walk.len, expected = len, "open replica is too short to seal"),
                 _ => warn!(%chunk, len = walk.len, expected = len, "replica is shorter than expected"),
             }
-            self.open.lock().remove(&chunk);
+            self.close(chunk);
         }
         self.chunks.update(chunk, |replica| *replica = found);
         match found.short {
@@ -226,7 +226,7 @@ impl Store {
                 moved?;
             }
         }
-        self.open.lock().remove(&chunk);
+        self.close(chunk);
         self.chunks.remove(chunk);
         Ok(())
     }
@@ -254,7 +254,7 @@ impl Store {
         let volume = &self.volume_of(replica);
         if let Err(reason) = volume.probe() {
             self.fail_volume(volume, reason);
-            self.open.lock().remove(&chunk);
+            self.close(chunk);
             return;
         }
         warn!(%chunk, epoch = %replica.epoch, intact_bytes = whole, reason, "replica is damaged");
@@ -269,7 +269,7 @@ impl Store {
         if let Err(error) = marked {
             warn!(%chunk, %error, "cannot mark the file as damaged");
         }
-        self.open.lock().remove(&chunk);
+        self.close(chunk);
     }
 
     /// Durably writes a header, with the next generation, into the slot that does not hold the current one.

@@ -4,10 +4,12 @@ mod adoption;
 mod classes;
 mod compression;
 mod crashes;
+mod hanging;
 mod invariants;
 mod journal;
 mod reframing;
 mod short_reads;
+mod space;
 mod staging;
 mod start;
 mod volumes;
@@ -112,6 +114,12 @@ fn verify(store: &Store, chunk: ChunkId) -> Result<Verdict, StoreError> {
     let mut verification = store.begin_verification(chunk)?;
     while store.step_verification(&mut verification) {}
     Ok(store.end_verification(verification))
+}
+
+/// One round of the datanode's maintenance.
+fn maintain(store: &Store, trash_before_s: u64) {
+    store.usable_volumes().into_iter().for_each(|volume| store.maintain_volume(volume, trash_before_s));
+    store.close_unused_files();
 }
 
 fn sealed(store: &Store, frames: &[(FrameHeader, Bytes)]) {
@@ -422,11 +430,11 @@ fn a_deleted_chunk_lies_in_the_trash_until_its_time_has_come() {
     assert_eq!(store.delete(CHUNK, SECOND).unwrap(), Deleted::Gone);
     assert_eq!(store.delete(CHUNK, SECOND).unwrap(), Deleted::Gone);
     let trash = || fs::read_dir(rig.config.volumes[0].join("trash")).unwrap().count();
-    store.maintain(clock::now_s() - 100);
+    maintain(&store, clock::now_s() - 100);
     let trashed = fs::read_dir(rig.config.volumes[0].join("trash")).unwrap().next().unwrap().unwrap().path();
     let held = File::open(trashed).unwrap();
     assert_eq!(trash(), 1);
-    store.maintain(clock::now_s() + 100);
+    maintain(&store, clock::now_s() + 100);
     assert_eq!(trash(), 0);
     let left = held.metadata().unwrap();
     assert_eq!((left.nlink(), left.blocks()), (0, 0), "a client that has it open does not keep its room");
@@ -459,16 +467,16 @@ async fn a_late_replica_is_synced_when_its_volume_is_quiet() {
     let open = store.create(CHUNK, FIRST, SyncPace::Lazy).unwrap();
     assert!(!store.rests(CHUNK), "there is nothing to sync");
     store.append(&open, &frames(CHUNK, &[100]), 0).unwrap();
-    store.sync_due();
+    store.sync_due(0);
     assert!(store.rests(CHUNK) && open.synced() == 0);
     tokio::time::advance(Duration::from_secs(1)).await;
     assert!(!store.rests(CHUNK));
-    store.sync_due();
+    store.sync_due(0);
     assert_eq!(open.synced(), 100);
 
     let prompt = store.create(ChunkId(2), FIRST, SyncPace::Prompt).unwrap();
     store.append(&prompt, &frames(ChunkId(2), &[100]), 0).unwrap();
-    store.sync_due();
+    store.sync_due(0);
     assert_eq!(prompt.synced(), 100, "who is asked to sync never rests");
 }
 

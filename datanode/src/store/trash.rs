@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use super::volume::Volume;
+use super::watch::Watch;
 use super::{Store, StoreError};
 
 /// The `trash/` directory of one volume. It is listed before the first purge, and then tracked in memory.
@@ -32,6 +33,10 @@ impl Trash {
         self.bytes.load(Ordering::Relaxed)
     }
 
+    pub fn files(&self) -> u64 {
+        self.files.lock().len() as u64
+    }
+
     pub fn put(&self, from: &Path, name: String, now_s: u64) -> io::Result<()> {
         let bytes = fs::metadata(from)?.blocks() * 512;
         fs::rename(from, self.dir.join(&name))?;
@@ -40,7 +45,7 @@ impl Trash {
     }
 
     /// Removes the oldest file if it was deleted at `before_s` or earlier, and returns the bytes freed.
-    pub fn purge_oldest(&self, before_s: u64) -> io::Result<Option<u64>> {
+    pub fn purge_oldest(&self, before_s: u64, watch: &Watch) -> io::Result<Option<u64>> {
         let mut listed = self.listed.lock();
         if !*listed {
             self.list()?;
@@ -48,6 +53,7 @@ impl Trash {
         }
         let oldest = self.files.lock().keys().next().filter(|(at_s, _)| *at_s <= before_s).cloned();
         let Some(oldest) = oldest else { return Ok(None) };
+        let _pending = watch.begin();
         let path = self.dir.join(&oldest.1);
         let file = File::options().write(true).open(&path);
         let removed = match fs::remove_file(&path) {
@@ -87,13 +93,13 @@ impl Store {
         self.working_volumes().map(|volume| volume.trash.bytes()).sum()
     }
 
-    /// Purges the trash of every working volume, even if one fails. Returns the bytes freed.
+    /// Purges the trash of every responsive volume, even if one fails. Returns the bytes freed.
     pub fn empty_trash(&self) -> Result<u64, StoreError> {
         let purge = |volume: Arc<Volume>| {
             *volume.trash.listed.lock() = false;
             volume.empty_trash(u64::MAX)
         };
-        let purged: Vec<_> = self.working_volumes().map(purge).collect();
+        let purged: Vec<_> = self.responsive_volumes().map(purge).collect();
         purged
             .into_iter()
             .sum::<Result<u64, _>>()

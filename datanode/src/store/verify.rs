@@ -52,8 +52,11 @@ impl Store {
         if examined.state == State::Damaged {
             return Err(StoreError::Damaged { chunk, reason: "an earlier check marked it as damaged".into() });
         }
-        let path = self.volume_of(&examined).chunk_path(chunk);
-        let opened = ChunkFile::open(&path, chunk).and_then(|file| Ok((file.read_header()?, file)));
+        let volume = self.volume_of(&examined);
+        volume.watch.require_progress()?;
+        let pending = volume.watch.begin();
+        let opened = ChunkFile::open(&volume.chunk_path(chunk), chunk).and_then(|file| Ok((file.read_header()?, file)));
+        drop(pending);
         let reason = match opened {
             Ok((Ok(header), file)) if examined.state != State::Sealed || describes(&header, &examined) => {
                 file.forget_cached();
@@ -74,6 +77,8 @@ impl Store {
     /// Verifies about 1 MiB more, and returns whether any bytes remain.
     pub fn step_verification(&self, verification: &mut Verification) -> bool {
         let Verification { chunk, examined, file, walk } = verification;
+        let volume = self.volume_of(examined);
+        let _pending = volume.watch.begin();
         walk.step(file, *chunk, examined.frames)
     }
 

@@ -1,13 +1,14 @@
 //! One volume: its directories, its free space, its trash, and the failure flag that a disk error sets.
 
+mod space;
+
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
 use std::os::unix::fs::{DirEntryExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use dfs_proto::limits::RESERVE_SHARE;
 use dfs_proto::msg::node::VolumeStatus;
 use dfs_proto::{ChunkId, Epoch};
 use dfs_rpc::{DataDir, encryption};
@@ -20,6 +21,8 @@ use super::bulk::Bulk;
 use super::error::StoreError;
 use super::index::{self, Index};
 use super::trash::Trash;
+use super::watch::Watch;
+use space::Space;
 
 /// The number of directories under `chunks/`. It keeps each one small enough for any file system.
 const FANOUT: u64 = 256;
@@ -59,12 +62,10 @@ pub struct Volume {
     last_append: Mutex<Instant>,
     /// The volume accepts no new replicas, and its replicas are being moved away.
     draining: AtomicBool,
-    reserve_bytes: u64,
     /// See `file_system_of`.
     pub file_system: Option<String>,
-    total_bytes: AtomicU64,
-    /// The file system's free bytes at the last query, minus the bytes written since.
-    space_bytes: AtomicU64,
+    space: Space,
+    pub watch: Arc<Watch>,
     pub trash: Trash,
     pub index: Index,
 }
@@ -93,8 +94,8 @@ impl Volume {
         let identity = Some(identity_of(&path)?);
         let data_dir = Mutex::new(Some(data_dir));
         let file_system = file_system_of(&path).ok();
-        let volume =
-            Volume { data_dir, identity, file_system, ..Volume::unopened(number, path, contents, reserve_bytes) };
+        let space = Space::of(&path, reserve_bytes)?;
+        let volume = Volume { data_dir, identity, file_system, space, ..Volume::unopened(number, path, contents) };
         volume.index.open();
         volume.refresh_space()?;
         Ok(volume)
@@ -129,12 +130,12 @@ impl Volume {
 
     /// An unusable volume, which is kept so that it can be reported.
     pub fn failed(number: usize, path: PathBuf, reason: String) -> Volume {
-        let volume = Volume::unopened(number, path.clone(), path, 0);
+        let volume = Volume::unopened(number, path.clone(), path);
         let _ = volume.failed.set(reason);
         volume
     }
 
-    fn unopened(number: usize, path: PathBuf, contents: PathBuf, reserve_bytes: u64) -> Volume {
+    fn unopened(number: usize, path: PathBuf, contents: PathBuf) -> Volume {
         Volume {
             number,
             trash: Trash::in_directory(contents.join("trash")),
@@ -151,10 +152,9 @@ impl Volume {
             bulk: Arc::default(),
             last_append: Mutex::new(Instant::now()),
             draining: AtomicBool::new(false),
-            reserve_bytes,
             file_system: None,
-            total_bytes: AtomicU64::new(0),
-            space_bytes: AtomicU64::new(0),
+            space: Space::default(),
+            watch: Arc::default(),
         }
     }
 
@@ -215,7 +215,7 @@ impl Volume {
 
     /// Whether it accepts new chunks.
     pub fn is_writable(&self) -> bool {
-        !self.is_draining() && self.check().is_ok()
+        !self.is_draining() && self.check().is_ok() && !self.watch.is_stalled()
     }
 
     /// Fails if the volume has failed or is retired. The store calls this before every write and every acknowledgement.
@@ -230,6 +230,7 @@ impl Volume {
     /// Atomically and durably replaces a small file at the top of the volume. If the disk has gone, this writes nothing into
     /// its mount point, which must be empty for the next disk.
     pub fn replace_file(&self, name: &str, text: &str) -> io::Result<()> {
+        let _pending = self.watch.begin();
         let (dir, new) = (File::open(&self.path)?, format!("{name}.new"));
         let identity =
             File::from(openat(&dir, "IDENTITY", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?).metadata()?;
@@ -266,6 +267,10 @@ impl Volume {
     /// # Errors
     /// Returns the reason why the volume can no longer be trusted.
     pub fn probe(&self) -> Result<(), String> {
+        if let Some(reason) = self.space.sync_error.get() {
+            return Err(reason.clone());
+        }
+        let _pending = self.watch.begin();
         match identity_of(&self.path) {
             Ok(found) if Some(found) == self.identity => {}
             Ok(_) => return Err("a different file system is now mounted at its directory".to_owned()),
@@ -315,45 +320,10 @@ impl Volume {
         first
     }
 
-    /// The bytes available for new frames. This includes the trash, which is purged when space is needed.
-    pub fn free_bytes(&self) -> u64 {
-        let free = self.space_bytes.load(Ordering::Relaxed) + self.trash.bytes();
-        if self.failed.get().is_some() { 0 } else { free.saturating_sub(self.reserve()) }
-    }
-
-    /// Whether less than a tenth is free, or too little for two more chunks.
-    pub fn is_short_of_space(&self) -> bool {
-        let least = (self.total_bytes.load(Ordering::Relaxed) / 10).max(2 * u64::from(dfs_proto::limits::CHUNK_MAX));
-        self.free_bytes() < least
-    }
-
-    /// Reserves `bytes` of free space, and purges the trash if necessary.
-    pub fn take_space(&self, bytes: u64, purpose: Purpose) -> Result<(), StoreError> {
-        let reserve = match purpose {
-            Purpose::Data => self.reserve(),
-            Purpose::Compaction => 0,
-        };
-        let rest = |space: u64| (space >= reserve + bytes).then(|| space - bytes);
-        let take = || self.space_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, rest).is_ok();
-        if take() {
-            return Ok(());
-        }
-        self.make_space(reserve + bytes).map_err(|source| StoreError::Io { what: "freeing disk space", source })?;
-        take().then_some(()).ok_or(StoreError::NoSpace)
-    }
-
-    /// Queries the file system's free space.
-    pub fn refresh_space(&self) -> io::Result<()> {
-        let stat = rustix::fs::statvfs(&self.path)?;
-        self.total_bytes.store(stat.f_blocks * stat.f_frsize, Ordering::Relaxed);
-        self.space_bytes.store(stat.f_bavail * stat.f_frsize, Ordering::Relaxed);
-        Ok(())
-    }
-
     pub fn status(&self, chunks: u64) -> VolumeStatus {
         VolumeStatus {
             path: self.path.display().to_string(),
-            total_bytes: self.total_bytes.load(Ordering::Relaxed),
+            total_bytes: self.total_bytes(),
             free_bytes: self.free_bytes(),
             chunks,
             failed: self.locked().or_else(|| self.failed.get().cloned()),
@@ -366,44 +336,6 @@ impl Volume {
     pub fn move_to_trash(&self, chunk: ChunkId, epoch: Epoch, now_s: u64) -> io::Result<()> {
         self.trash.put(&self.chunk_path(chunk), format!("{now_s}-{:016x}-{epoch}.chunk", chunk.0), now_s)
     }
-
-    /// Purges the files that were moved to the trash before `before_s`. Returns the bytes freed.
-    pub fn empty_trash(&self, before_s: u64) -> io::Result<u64> {
-        let mut freed = 0;
-        while let Some(bytes) = self.trash.purge_oldest(before_s)? {
-            freed += bytes;
-        }
-        if freed > 0 {
-            // `free_bytes` counted these bytes as trash, and must now count them as free on the file system.
-            self.refresh_space()?;
-        }
-        Ok(freed)
-    }
-
-    /// Empties the trash, oldest first, until `bytes` are free.
-    fn make_space(&self, bytes: u64) -> io::Result<()> {
-        loop {
-            self.refresh_space()?;
-            if self.space_bytes.load(Ordering::Relaxed) >= bytes {
-                return Ok(());
-            }
-            if self.trash.purge_oldest(u64::MAX)?.is_none() {
-                // Another thread may have purged the last file meanwhile.
-                return self.refresh_space();
-            }
-        }
-    }
-
-    /// The space to leave free: the configured reserve, capped so that a small volume stays usable.
-    fn reserve(&self) -> u64 {
-        self.reserve_bytes.min(self.total_bytes.load(Ordering::Relaxed) / RESERVE_SHARE)
-    }
-}
-
-/// Whether a directory is on the file system of `/`, or would be if it were created.
-pub fn is_on_system_disk(path: &Path) -> bool {
-    let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
-    path.ancestors().find_map(device) == device(Path::new("/"))
 }
 
 /// A name that two directories have in common only if they share their space. It consists of the kernel's boot ID, the

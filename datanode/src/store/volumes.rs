@@ -15,8 +15,9 @@ use tracing::{info, warn};
 use super::choice::Target;
 use super::chunk_file::ChunkFile;
 use super::format::State;
+use super::mounts::{self, is_on_system_disk};
 use super::register::Register;
-use super::volume::{Purpose, Volume, is_on_system_disk};
+use super::volume::{Purpose, Volume};
 use super::{Replica, Store, StoreError, open_volume};
 use crate::config::Config;
 
@@ -41,6 +42,8 @@ pub enum VolumeError {
     SameDisk(PathBuf),
     #[error("no disk is mounted at {}, which was on a separate disk before", .0.display())]
     NotMounted(PathBuf),
+    #[error("the disk of {} is still not responding; make it respond, or restart the machine", .0.display())]
+    Unresponsive(PathBuf),
     #[error("the datanode's configuration file gives {} the class {}; change it there", .0.display(), .1)]
     ClassConfigured(PathBuf, Class),
     #[error("{} is the directory of a datanode, not one of its volumes", .0.display())]
@@ -90,6 +93,7 @@ impl Store {
 
     fn take_volume(&self, config: &Config, dir: &Path, may_adopt: bool) -> Result<Option<usize>, VolumeError> {
         require_absolute(dir)?;
+        self.require_responsive(dir)?;
         // Outside the lock, because a key command can hang.
         let prepared = self.encryption.prepare(dir)?;
         let mut register = self.register.lock();
@@ -147,21 +151,24 @@ impl Store {
     }
 
     /// The other usable volumes on the file system that holds `dir`. The answer is `/` if a new volume in `dir` would
-    /// start to use the system disk.
+    /// start to use the system disk, or if the disk that `/etc/fstab` lists for it is not mounted.
     pub fn on_same_file_system(&self, dir: &Path) -> Vec<String> {
-        if self.starts_using_system_disk(dir) {
+        if self.seems_unmounted(dir) {
             return vec!["/".to_owned()];
         }
         let device = |path: &Path| std::fs::metadata(path).map(|found| found.dev()).ok();
         let Some(own) = device(dir) else { return Vec::new() };
-        let others = self.working_volumes().filter(|volume| volume.path() != dir);
+        let others = self.responsive_volumes().filter(|volume| volume.path() != dir);
         let same = others.filter(|volume| device(volume.path()) == Some(own));
         same.map(|volume| volume.path().display().to_string()).collect()
     }
 
-    /// An empty directory there is probably the mount point of a disk that is not mounted.
-    fn starts_using_system_disk(&self, dir: &Path) -> bool {
+    /// Whether `dir` is empty, and probably belongs on a disk that is not mounted.
+    fn seems_unmounted(&self, dir: &Path) -> bool {
         let is_empty = std::fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_none());
+        if is_empty && mounts::missing_mount(dir).is_some() {
+            return true;
+        }
         if !is_empty || !is_on_system_disk(dir) {
             return false;
         }
@@ -224,7 +231,7 @@ impl Store {
         };
         drop(register);
         let volume = self.volume_of(&replica);
-        volume.check().is_err() || volume.probe().is_err()
+        volume.check().is_err() || volume.watch.is_stalled() || volume.probe().is_err()
     }
 
     /// Starts to drain a volume. It then accepts no new replicas, and `drain` moves its replicas elsewhere. A failed
@@ -250,6 +257,7 @@ impl Store {
     /// replicas, which left the digests when it failed.
     pub fn replace_volume(&self, config: &Config, dir: &Path) -> Result<Option<usize>, VolumeError> {
         require_absolute(dir)?;
+        self.require_responsive(dir)?;
         let prepared = self.encryption.prepare(dir)?;
         {
             let mut register = self.register.lock();
@@ -258,8 +266,8 @@ impl Store {
                 return Err(VolumeError::Working(dir.to_owned()));
             }
             let known = register.known(dir).ok_or_else(|| VolumeError::Unknown(dir.to_owned()))?;
-            // The system disk may have space too, but the volume must not use it.
-            if known.mounted && is_on_system_disk(dir) {
+            // The file system below the mount point may have space too, but the volume must not use it.
+            if known.mounted && (is_on_system_disk(dir) || mounts::lost_mount(register.dir(), dir).is_some()) {
                 return Err(VolumeError::NotMounted(dir.to_owned()));
             }
             let known_disk = known.disk.clone();
@@ -326,6 +334,9 @@ impl Store {
     }
 
     fn movable(&self, chunk: ChunkId) -> Result<Option<Replica>, StoreError> {
+        if self.would_stall(chunk) {
+            return Ok(None);
+        }
         Ok(self.check(chunk)?.filter(|replica| replica.state == State::Sealed && !replica.lost))
     }
 
@@ -349,6 +360,21 @@ impl Store {
             return Ok(if is_marked { Moved::Damaged(reason) } else { Moved::NotNow });
         }
         self.publish_moved(incoming, &replica)
+    }
+
+    /// Refuses a directory on which threads are blocked. Opening it would block too, and those threads could later change
+    /// the files of the next volume at that path.
+    fn require_responsive(&self, dir: &Path) -> Result<(), VolumeError> {
+        let is_blocked = self.volumes().iter().any(|volume| volume.path() == dir && volume.watch.is_stalled());
+        if is_blocked { Err(VolumeError::Unresponsive(dir.to_owned())) } else { Ok(()) }
+    }
+
+    /// Records where the volume's disk is mounted, for `replace_volume`.
+    pub(super) fn record_mount_point(&self, volume: &Volume) {
+        let register = self.register.lock();
+        if let Err(error) = mounts::record(register.dir(), volume.path()) {
+            warn!(volume = %volume.path().display(), %error, "cannot record the volume's mount point");
+        }
     }
 
     /// The volume in use at a path.

@@ -41,7 +41,10 @@ pub async fn read(node: &Arc<Node>, member: &MemberAt, range: Range, capability:
     let mut miss = Miss { is_damaged: true, reason: format!("chunk {chunk} has no replica") };
     for replica in replicas {
         let result = match replica.node == node.id() {
-            true => node.store.blocking(move |store| read_local(store, range)).await.map_err(SourceError::Here),
+            true => {
+                let reading = node.store.blocking(move |store| Ok(read_local(store, range)));
+                node.store.unless_blocked(chunk, reading).await.map_err(SourceError::Here)
+            }
             false => Ok(read_remote(node, &replica, range, capability).await),
         };
         let error = match result.and_then(|result| result) {

@@ -13,7 +13,9 @@ use dfs_proto::msg::calls::ServiceReply;
 use dfs_proto::msg::confirmation::ConfirmedKeys;
 use dfs_proto::msg::data::{AppendEvent, DataRequest, FRAME_HEADER_LEN, Manage, ManageReply, ReadReply, append_item};
 use dfs_proto::msg::meta::ReplicaAt;
-use dfs_proto::msg::node::{Forming, Heartbeat, HeartbeatReply, NodeReply, NodeRequest, Order, Outcome, ReplicaReport};
+use dfs_proto::msg::node::{
+    Forming, Heartbeat, HeartbeatReply, NodeReply, NodeRequest, Order, Outcome, ReplicaReport, VolumeProblem,
+};
 use dfs_proto::msg::requests::{MetaReply, MetaRequest};
 use dfs_proto::release::Release;
 use dfs_proto::{
@@ -88,6 +90,7 @@ struct Heard {
     has_path_report: bool,
     heartbeats_until_obeyed: Option<u64>,
     known_confirmations: Option<ConfirmedKeys>,
+    volume_problems: Option<Vec<(String, VolumeProblem)>>,
 }
 
 impl Rig {
@@ -225,6 +228,10 @@ impl Rig {
         script.orders = nodes.iter().map(|node| (*node, vec![order.clone()])).collect();
     }
 
+    pub fn order_each(&self, node: u64, orders: Vec<Order>) {
+        self.namenode.script.lock().orders.insert(node, orders);
+    }
+
     /// Signals that there are orders that should not wait for the next heartbeat.
     pub fn press(&self) {
         self.namenode.pressed.notify_one();
@@ -295,6 +302,11 @@ impl Rig {
     /// Waits until a datanode has reported an outcome that satisfies `wanted`.
     pub async fn outcome(&self, node: u64, wanted: impl Fn(&Outcome) -> bool) -> Outcome {
         self.until(|heard| heard.outcomes.get(&node)?.iter().find(|outcome| wanted(outcome)).cloned()).await
+    }
+
+    /// Waits until a datanode has reported problems of its volumes.
+    pub async fn volume_problems(&self) -> Vec<(String, VolumeProblem)> {
+        self.until(|heard| heard.volume_problems.clone()).await
     }
 
     /// Forgets the outcomes reported so far.
@@ -529,6 +541,11 @@ impl Handler for Namenode {
                 if let MetaRequest::KnownConfirmations(keys) = request {
                     self.heard.lock().known_confirmations = Some(keys);
                 }
+                let _ = send.send(&Ok::<_, WireError>(MetaReply::Done)).await;
+                return send.finish();
+            }
+            Ok(MetaRequest::ReportVolumeProblems(problems)) => {
+                self.heard.lock().volume_problems = Some(problems);
                 let _ = send.send(&Ok::<_, WireError>(MetaReply::Done)).await;
                 return send.finish();
             }

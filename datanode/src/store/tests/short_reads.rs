@@ -125,6 +125,6 @@ fn an_open_file_is_not_read_after_it_was_replaced_or_removed() {
     fs::remove_file(rig.file(CHUNK)).unwrap();
     assert!(matches!(read(), Err(StoreError::Damaged { .. })));
     store.chunks.remove(CHUNK);
-    store.maintain(0);
+    maintain(&store, 0);
     assert_eq!(descriptors_of(&rig), 0);
 }

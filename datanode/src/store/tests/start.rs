@@ -127,7 +127,7 @@ fn the_index_is_rewritten_when_most_records_are_superseded() {
     let store = rig.open();
     let replica = store.get(ChunkId(1)).unwrap();
     (0..5000).for_each(|_| store.index(ChunkId(1), &replica));
-    store.maintain(0);
+    maintain(&store, 0);
     assert_eq!(fs::metadata(index_path(&rig)).unwrap().len(), 48 * REPLICAS);
     drop(store);
     let store = rig.open();
@@ -140,9 +140,9 @@ fn the_trash_is_listed_once_after_the_start_and_again_on_request() {
     let trash = rig.config.volumes[0].join("trash");
     let store = rig.open();
     fs::write(trash.join("5-before.chunk"), "x").unwrap();
-    store.maintain(10);
+    maintain(&store, 10);
     fs::write(trash.join("5-after.chunk"), "x").unwrap();
-    store.maintain(10);
+    maintain(&store, 10);
     assert!(!trash.join("5-before.chunk").exists() && trash.join("5-after.chunk").exists());
     store.empty_trash().unwrap();
     assert_eq!((fs::read_dir(&trash).unwrap().count(), store.trash_bytes()), (0, 0));

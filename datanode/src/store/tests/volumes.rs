@@ -3,6 +3,7 @@
 use dfs_proto::msg::groups::GroupId;
 
 use super::*;
+use crate::scratch::Disk;
 
 fn replica_of(store: &Store, chunk: ChunkId) -> Replica {
     store.get(chunk).unwrap()
@@ -82,7 +83,7 @@ fn a_volume_whose_folder_vanishes_fails_and_a_new_disk_takes_its_place() {
     assert!(matches!(store.replace_volume(&rig.config, &dir), Err(VolumeError::Working(_))));
     let aside = dir.with_extension("pulled");
     fs::rename(&dir, &aside).unwrap();
-    store.maintain(0);
+    maintain(&store, 0);
     let status = &store.volume_status()[from];
     assert!(status.failed.as_ref().is_some_and(|reason| reason.contains("is missing")), "{status:?}");
     assert!(replica_of(&store, CHUNK).lost && store.chunks.digests(None).iter().all(|digest| *digest == 0));
@@ -120,7 +121,7 @@ fn a_datanode_whose_only_volume_has_failed_starts_and_accepts_a_new_disk() {
     let rig = Rig::with_volumes(1);
     let (store, dir) = (rig.open(), &rig.config.volumes[0]);
     fs::remove_dir_all(dir).unwrap();
-    store.maintain(0);
+    maintain(&store, 0);
     drop(store);
     fs::create_dir(dir).unwrap();
     let store = rig.open();
@@ -141,7 +142,7 @@ fn a_failed_volume_that_is_in_order_again_comes_back_with_its_replicas() {
     let dir = rig.config.volumes[from].clone();
     let digests = store.chunks.digests(None);
     fs::rename(&dir, dir.with_extension("pulled")).unwrap();
-    store.maintain(0);
+    maintain(&store, 0);
     assert!(matches!(store.add_volume(&rig.config, &dir), Err(VolumeError::DataDir(DataDirError::Empty(_)))));
     fs::rename(dir.with_extension("pulled"), &dir).unwrap();
     assert!(matches!(store.replace_volume(&rig.config, &dir), Err(VolumeError::SameDisk(_))));
@@ -189,7 +190,6 @@ fn a_disk_that_is_mounted_after_the_start_is_taken_into_use_and_no_other() {
     let store = rig.open();
     assert!(store.get(CHUNK).is_none() && store.take_late(&rig.config).is_empty());
     // An empty mount point must not be mistaken for a new disk.
-    let is_on_system_disk = super::volume::is_on_system_disk;
     assert!(is_on_system_disk("/no/such".as_ref()) && !is_on_system_disk("/proc/no-such".as_ref()));
     store.register.lock().change(&dir, |known| known.mounted = true).unwrap();
     if is_on_system_disk(&dir) {
@@ -227,14 +227,24 @@ fn a_volume_that_fails_while_it_is_read_counts_for_nothing() {
 }
 
 #[test]
-fn a_disk_that_neither_works_nor_fails_is_found() {
-    let rig = Rig::with_volumes(1);
-    let store = Arc::new(rig.open());
-    let hanging = store.faults.hanging.lock();
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_time().build().unwrap();
-    let found = runtime.block_on(crate::upkeep::find_hanging(&store, Duration::from_millis(20)));
-    assert!(found.to_string().contains("has not responded"), "{found}");
-    drop(hanging);
+#[ignore = "needs root; `cargo xtask test` runs it"]
+fn a_volume_is_not_replaced_on_the_partition_below_its_mount_point() {
+    let mut rig = Rig::with_volumes(1);
+    let partition = rig.config.volumes[0].clone();
+    let (point, dir) = (partition.join("disk 1"), partition.join("disk 1/dfs"));
+    let Some(_partition) = Disk::in_memory(&partition, "size=64M") else { return };
+    let disk = Disk::in_memory(&point, "size=64M").unwrap();
+    rig.config.volumes = vec![dir.clone()];
+    drop(rig.open());
+    drop(disk);
+    fs::create_dir(&dir).unwrap();
+    let store = rig.open();
+    assert!(matches!(store.replace_volume(&rig.config, &dir), Err(VolumeError::NotMounted(_))));
+
+    fs::remove_dir_all(&point).unwrap();
+    let _new_disk = Disk::in_memory(&point, "size=64M").unwrap();
+    fs::create_dir(&dir).unwrap();
+    assert!(store.replace_volume(&rig.config, &dir).unwrap().is_some());
 }
 
 #[test]
@@ -244,7 +254,7 @@ fn a_draining_volume_is_not_retired_before_it_has_been_scanned() {
     sealed(&store, &frames(CHUNK, &[1000]));
     let dir = rig.config.volumes[replica_of(&store, CHUNK).volume].clone();
     fs::rename(&dir, dir.with_extension("away")).unwrap();
-    store.maintain(0);
+    maintain(&store, 0);
     fs::rename(dir.with_extension("away"), &dir).unwrap();
     let number = store.add_volume(&rig.config, &dir).unwrap().unwrap();
     store.drain_volume(&dir).unwrap();

@@ -118,9 +118,10 @@ const FOR_GUESTS: [Package; 2] =
 
 const CHROMIUM: Package = ("chromium", &["/usr/bin/chromium"]);
 
-/// The programs that the cluster tests compare with or drive.
-const FOR_CLUSTER_TESTS: [Package; 11] = [
+/// The programs that the cluster tests compare with or drive, and the file systems for the tests of volumes.
+const FOR_CLUSTER_TESTS: [Package; 12] = [
     ("age", &["/usr/bin/age"]),
+    ("btrfs-progs", &["/usr/sbin/mkfs.btrfs", "/sbin/mkfs.btrfs"]),
     ("exfat-fuse", &["/usr/sbin/mount.exfat-fuse", "/sbin/mount.exfat-fuse"]),
     ("exfatprogs", &["/usr/sbin/mkfs.exfat", "/sbin/mkfs.exfat"]),
     ("e2fsprogs", &["/usr/sbin/mkfs.ext4", "/sbin/mkfs.ext4"]),

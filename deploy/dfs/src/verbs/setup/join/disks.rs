@@ -8,7 +8,7 @@ use dfs_cli::context::Context;
 use dfs_cli::error::{Failure, Result};
 use dfs_cli::role;
 use dfs_cli::text::quote_path;
-use dfs_datanode::is_on_system_disk;
+use dfs_datanode::{is_on_system_disk, missing_mount};
 use dfs_proto::PeerIdentity;
 use dfs_rpc::data_dir::identity_of;
 use dfs_rpc::{DataDir, DataDirError};
@@ -40,7 +40,9 @@ pub fn volumes(disks: &[PathBuf], allows_system_disk: bool) -> Result<Vec<PathBu
         if volumes.iter().any(|other| other.starts_with(&volume) || volume.starts_with(other)) {
             return Err(Failure::usage(format!("{} is given twice, or lies in another volume", typed.display())));
         }
-        if !allows_system_disk && is_empty(&volume)? && is_on_system_disk(&volume) && mounted_at(&disk)?.is_none() {
+        let lacks_disk =
+            missing_mount(&volume).is_some() || (is_on_system_disk(&volume) && mounted_at(&disk)?.is_none());
+        if !allows_system_disk && is_empty(&volume)? && lacks_disk {
             return Err(Failure::usage(format!("no disk is mounted at {}", typed.display()))
                 .hint("mount it and repeat the command, or pass --system-disk to store the data on the system disk"));
         }
