@@ -11,6 +11,7 @@ mod report;
 mod stripes;
 mod stuck;
 mod verdict;
+pub mod volumes;
 
 use std::time::Duration;
 
@@ -139,6 +140,7 @@ struct Details {
     losses: Vec<dfs_proto::msg::write_behind::LostChanges>,
     paths: Vec<dfs_proto::msg::reachability::PathProblem>,
     duplicates: Vec<dfs_proto::msg::duplicates::Duplicate>,
+    volume_problems: volumes::VolumeProblems,
     classes: Vec<dfs_client::admin::ClassStatus>,
     /// The size and the free space of the disks.
     space: (u64, u64),
@@ -173,6 +175,7 @@ impl Details {
             details.classes = dfs_cli::placement::classes(dfs).await;
             details.losses = within(DEADLINE, dfs.admin().lost_changes(false)).await.unwrap_or_default();
             details.paths = paths::ask(dfs).await;
+            details.volume_problems = volumes::VolumeProblems::ask(dfs).await;
             details.duplicates = within(DEADLINE, dfs.ask_leader(calls::Duplicates)).await.unwrap_or_default();
             // Unlike `capacity`, the leader counts a file system that several volumes share only once.
             details.space = within(DEADLINE, dfs.ask_leader(calls::DiskSpace)).await.unwrap_or(details.space);
@@ -183,6 +186,7 @@ impl Details {
     fn health(&self, status: &Status, names: &NodeNames) -> Health {
         let now_s = dfs_rpc::since_1970().as_secs() as i64;
         judge(status, self.group.as_ref(), &self.disks, names)
+            .with_volume_problems(&self.volume_problems, status, names)
             .with_paths(&self.paths, names)
             .with_stripes(self.stripes.as_ref())
             .with_expiring(&self.certificates.expiring, &self.certificates.command, now_s, names)

@@ -15,11 +15,12 @@ use dfs_proto::class::Class;
 use dfs_proto::msg::admin::{AdminState, DatanodeStatus, Liveness, Status};
 use dfs_proto::msg::data::{Manage, ManageReply};
 use dfs_proto::msg::meta::ReplicaAt;
-use dfs_proto::msg::node::VolumeStatus;
+use dfs_proto::msg::node::{VolumeProblem, VolumeStatus};
 use dfs_rpc::encryption::LOCKED;
 use serde_json::json;
 
 use crate::verbs::monitor::status;
+use crate::verbs::monitor::status::volumes::{VolumeProblems, explain};
 
 /// List, add, drain or replace the volumes (disks) of datanodes
 #[derive(clap::Args, Debug)]
@@ -92,7 +93,10 @@ pub async fn run(context: &Context, args: Args) -> Result {
     let status = status::ask_leader(&dfs).await?;
     let names = NodeNames::new(&config).with_datanodes(&status);
     let (place, make, may_lose): (&Where, fn(String) -> Manage, bool) = match &args.task {
-        Task::List { node } => return list(context, &status, node.as_deref(), &names, &Labels::ask(&dfs).await),
+        Task::List { node } => {
+            let (labels, reported) = tokio::join!(Labels::ask(&dfs), VolumeProblems::ask(&dfs));
+            return list(context, &status, node.as_deref(), &names, &labels, &reported);
+        }
         Task::Add { place, .. } => (place, |path| Manage::AddVolume { path }, false),
         Task::Drain { place, accept_loss } => (place, |path| Manage::DrainVolume { path }, *accept_loss),
         Task::Replace { place, accept_loss } => (place, |path| Manage::ReplaceVolume { path }, *accept_loss),
@@ -230,7 +234,14 @@ fn refused(failure: Failure, request: &Manage, name: &str) -> Failure {
     failure.hint(hint)
 }
 
-fn list(context: &Context, status: &Status, only: Option<&str>, names: &NodeNames, labels: &Labels) -> Result {
+fn list(
+    context: &Context,
+    status: &Status,
+    only: Option<&str>,
+    names: &NodeNames,
+    labels: &Labels,
+    reported: &VolumeProblems,
+) -> Result {
     let only = only.map(|typed| find(status, typed, names)).transpose()?.map(|node| node.node);
     let nodes = || status.datanodes.iter().filter(|node| only.is_none_or(|only| node.node == only));
     if context.out.json {
@@ -239,7 +250,8 @@ fn list(context: &Context, status: &Status, only: Option<&str>, names: &NodeName
             .map(|(node, volume)| {
                 json!({
                     "node": node.node, "name": names.of(node.node), "path": volume.path,
-                    "state": state(node, volume), "total_bytes": volume.total_bytes, "free_bytes": volume.free_bytes,
+                    "state": state(node, volume, reported), "problem": reported.of(node, volume).map(VolumeProblem::to_string),
+                    "total_bytes": volume.total_bytes, "free_bytes": volume.free_bytes,
                     "chunks": volume.chunks, "failed": volume.failed, "class": labels.of(node.node, &volume.path),
                 })
             })
@@ -255,23 +267,28 @@ fn list(context: &Context, status: &Status, only: Option<&str>, names: &NodeName
             let class = class_column.map(|_| labels.of(node.node, &volume.path).map_or("-", Class::as_str).to_owned());
             let cells = [
                 names.of(node.node),
-                state(node, volume).to_owned(),
+                state(node, volume, reported).to_owned(),
                 units::count(volume.chunks),
                 units::human(volume.free_bytes),
                 units::human(volume.total_bytes),
             ];
             table.row(cells.into_iter().chain(class).chain([volume.path.clone()]));
-            problems.extend(advice(&names.argument(node.node), state(node, volume), volume));
+            let name = names.argument(node.node);
+            match reported.of(node, volume).map(|problem| explain(&name, &volume.path, problem)) {
+                Some((text, command)) => problems.push((format!("{}:", escape(&text)), command)),
+                None => problems.extend(advice(&name, state(node, volume, reported), volume)),
+            }
         }
     }
     context.out.table(&table)?;
     problems.iter().try_for_each(|(text, command)| context.out.say(text).and_then(|()| context.out.command(command)))
 }
 
-fn state(node: &DatanodeStatus, volume: &VolumeStatus) -> &'static str {
+fn state(node: &DatanodeStatus, volume: &VolumeStatus, reported: &VolumeProblems) -> &'static str {
     match volume {
         VolumeStatus { failed: Some(_), .. } => "failed",
         _ if node.liveness != Liveness::Live => "unknown",
+        _ if matches!(reported.of(node, volume), Some(VolumeProblem::Unresponsive { .. })) => "unresponsive",
         VolumeStatus { draining: true, .. } => "draining",
         VolumeStatus { free_bytes: 0, .. } => "full",
         _ => "in use",

@@ -265,10 +265,7 @@ impl Health {
                         "dfs volume list",
                     );
                 } else if volume.free_bytes == 0 && node.liveness == Liveness::Live {
-                    self.warn(
-                        format!("volume {} of {name} is full", volume.path),
-                        format!("dfs volume add {name} DIR"),
-                    );
+                    self.warn(super::volumes::full_warning(&name, &volume.path), format!("dfs volume add {name} DIR"));
                 }
             }
             if let Some(scrub) = node.scrub.filter(|scrub| scrub.chunks > 0 && node.liveness == Liveness::Live) {

@@ -393,3 +393,28 @@ fn a_namenode_that_is_far_behind_or_needs_a_snapshot_warns() {
     assert_eq!(reasons, "nn3 is catching up, 10 entries behind -> dfs namenode list");
     assert_eq!(left, "nn3 to catch up (10 entries behind)");
 }
+
+#[test]
+fn a_volume_that_takes_no_data_is_named_once_with_its_cause() {
+    use dfs_proto::msg::node::VolumeProblem;
+
+    use crate::verbs::monitor::status::volumes::VolumeProblems;
+
+    let reasons = |free_bytes, problem| {
+        let mut status = healthy();
+        status.datanodes[0].volumes = vec![dfs_proto::msg::node::VolumeStatus { free_bytes, ..volume() }];
+        status.datanodes[1].volumes = vec![volume()];
+        let problems = VolumeProblems(vec![(NodeId(101), "/mnt/d1".to_owned(), problem)]);
+        let health = Health::of(&status, &names()).with_volume_problems(&problems, &status, &names());
+        let of_volumes = health.reasons.iter().filter(|reason| reason.text.starts_with("volume"));
+        of_volumes.map(|reason| reason.text.clone()).collect::<Vec<_>>()
+    };
+    assert_eq!(
+        reasons(0, VolumeProblem::NoInodes),
+        ["volume /mnt/d1 of dn1 is full: its file system has no free inodes; check the disk on its machine"]
+    );
+    assert_eq!(
+        reasons(50, VolumeProblem::Unresponsive { waited_s: 12 }),
+        ["volume /mnt/d1 of dn1 has not responded for 12 s; check the disk on its machine"]
+    );
+}
