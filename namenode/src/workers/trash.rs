@@ -24,8 +24,8 @@ const JUMP_S: i64 = 60;
 /// A jump ahead that lasts this long was a correction.
 const JUMP_ACCEPTED: Duration = Duration::from_secs(24 * 3600);
 
-const HELD: &str = "the datanodes are short of space, but backups or snapshots hold the data of files in the trash; \
-                    remove some of those, or add disks";
+const HELD: &str = "the datanodes are short of space, but backups hold the data of files in the trash; \
+                    remove some backups, or add disks";
 
 /// The time by which the trash expires. Removal is final, so it ignores a jump ahead even if all clocks make it.
 struct Expiry {

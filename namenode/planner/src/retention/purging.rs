@@ -1,13 +1,15 @@
 //! Whether purging a trash entry before its time frees space on the datanodes.
+//!
+//! Snapshots are no reason to spare an entry. Every new snapshot of the whole tree contains the trash, so the space of a
+//! spared entry would never return. That of a purged entry returns when the present snapshots expire.
 
 use std::collections::BTreeMap;
 
 use dfs_meta::machine::backup::retention;
-use dfs_meta::machine::pre_images;
-use dfs_meta::state::rows::{self, ChunkFileRow, ExtentRow, InodeRow, PreImageRow};
-use dfs_meta::state::view::{Fault, Table, View};
+use dfs_meta::state::rows::{self, ChunkFileRow};
+use dfs_meta::state::view::{Fault, View};
 use dfs_proto::trash::Removed;
-use dfs_proto::{ChunkId, Extent, InodeId, Name, SnapshotId, Timestamp};
+use dfs_proto::{ChunkId, InodeId, Name, Timestamp};
 
 /// Extents of one file that are examined. If none of them can be freed, the file stays.
 const EXTENTS_MAX: usize = 4096;
@@ -20,7 +22,7 @@ pub struct EarlyPurge {
     /// The bytes that spared entries have in chunks that they share with clones. If all clones are in the trash, the last
     /// one is purged, and the others follow in later passes.
     shared: BTreeMap<ChunkId, u64>,
-    /// Entries that stay because a backup or a snapshot has their data.
+    /// Entries that stay because a backup has their data.
     pub held: u64,
 }
 
@@ -57,17 +59,17 @@ impl EarlyPurge {
             extents.len() < EXTENTS_MAX
         })?;
         let (backups, mut shared, mut is_held) = (rows::backups(view)?, BTreeMap::new(), false);
-        let keeper = newest_covering(view, inode)?;
         for extent in extents {
             let chunk = extent.chunk;
-            if retention::outlives_its_files(&backups, chunk) || is_in_snapshot(view, keeper, inode, &extent)? {
+            if retention::outlives_its_files(&backups, chunk) {
                 is_held = true;
                 continue;
             }
             let Some(row) = rows::chunk(view, chunk)? else { continue };
             let own = rows::get(view, &ChunkFileRow::key(chunk, inode))?.map_or(0, |row| row.bytes);
             let spared = self.shared.get(&chunk).copied().unwrap_or(0);
-            if row.live_bytes.saturating_sub(own + spared) < u64::from(row.len) {
+            let in_snapshots = rows::kept_of(view, chunk)?.map_or(0, |row| row.bytes);
+            if row.live_bytes.saturating_sub(own + spared + in_snapshots) < u64::from(row.len) {
                 return Ok(true);
             }
             shared.insert(chunk, own + spared);
@@ -78,21 +80,4 @@ impl EarlyPurge {
         self.held += u64::from(is_held);
         Ok(false)
     }
-}
-
-fn newest_covering(view: &dyn View, inode: InodeId) -> Result<Option<SnapshotId>, Fault> {
-    for (snapshot, _) in rows::snapshots(view)?.into_iter().rev() {
-        if pre_images::SnapshotView::at(view, snapshot)?.covers(inode)? {
-            return Ok(Some(snapshot));
-        }
-    }
-    Ok(None)
-}
-
-/// Whether the extent is unchanged since the snapshot `keeper`, which would therefore keep it.
-fn is_in_snapshot(view: &dyn View, keeper: Option<SnapshotId>, inode: InodeId, extent: &Extent) -> Result<bool, Fault> {
-    let Some((keeper, row)) = keeper.zip(rows::snapshots_row(view)?) else { return Ok(false) };
-    let noted = |table, key: &[u8]| pre_images::noted(view, table, key, (keeper, row.last));
-    let is_new = noted(Table::Inodes, InodeRow::key(inode).bytes())? == Some(PreImageRow(None));
-    Ok(!is_new && noted(Table::Extents, ExtentRow::key(inode, extent).bytes())?.is_none())
 }

@@ -296,18 +296,28 @@ fn purged_early(rig: &Rig, keep_s: u64) -> (Vec<String>, u64) {
 
 #[test]
 fn a_shortage_of_space_purges_only_the_trash_that_frees_some() {
-    for keep in &KEEPERS[..2] {
-        let mut world = World::coded(rules::NEWEST);
-        world.rig.apply(Command::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
-        keep(&mut world);
-        world.rig.write_new(ROOT, "later", 1000);
-        world.rig.mkdir(ROOT, "directory");
-        world.delete(0);
-        world.rig.unlink(ROOT, "later", None).unwrap();
-        world.rig.rmdir(ROOT, "directory").unwrap();
-        assert_eq!(purged_early(&world.rig, 1000), (vec!["later".to_owned()], 1));
-        assert_eq!(purged_early(&world.rig, 0).0, ["a", "later", "directory"]);
-    }
+    let mut world = World::coded(rules::NEWEST);
+    world.rig.apply(Command::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
+    world.back_up("backup");
+    world.rig.write_new(ROOT, "later", 1000);
+    world.rig.mkdir(ROOT, "directory");
+    world.delete(0);
+    world.rig.unlink(ROOT, "later", None).unwrap();
+    world.rig.rmdir(ROOT, "directory").unwrap();
+    assert_eq!(purged_early(&world.rig, 1000), (vec!["later".to_owned()], 1));
+    assert_eq!(purged_early(&world.rig, 0).0, ["a", "later", "directory"]);
+}
+
+#[test]
+fn a_shortage_of_space_purges_the_trash_that_snapshots_contain() {
+    let mut rig = Rig::new();
+    rig.apply(Command::SetTrash(Trash { keep_s: 1000, min_age_s: 0 })).unwrap();
+    let file = rig.write_new(ROOT, "file", 1000);
+    rig.snapshot_root("before the truncation");
+    rig.set_attr(file, SetAttr { size_bytes: Some(900), ..SetAttr::default() }).unwrap();
+    rig.unlink(ROOT, "file", None).unwrap();
+    rig.snapshot_root("after the removal");
+    assert_eq!(purged_early(&rig, 1000), (vec!["file".to_owned()], 0));
 }
 
 #[test]
