@@ -7,6 +7,7 @@ mod backlog;
 pub mod defragment;
 mod index;
 mod merge;
+mod pre_images;
 mod shared;
 pub mod source;
 #[cfg(test)]
@@ -18,8 +19,8 @@ use std::time::Duration;
 
 use dfs_meta::inspect::health::Known;
 use dfs_meta::machine::compactable::Purpose;
-use dfs_meta::machine::ops::compact::Moves;
-use dfs_meta::state::rows::{self, CompactionRow};
+use dfs_meta::machine::ops::compact::{Moves, relocates_pre_images};
+use dfs_meta::state::rows::{self, CompactionRow, ExtentPreImage};
 use dfs_meta::state::view::{Fault, View};
 use dfs_proto::limits::{CHUNK_MAX, COMPACTION_PIECES_MAX, COMPACTION_SOURCES_MAX, RESERVE_SHARE};
 use dfs_proto::msg::admin::Liveness;
@@ -173,33 +174,81 @@ pub fn choose(mut candidates: Vec<Candidate>, space: &dyn Fn(u8) -> u32) -> Vec<
 /// `None` if nothing is live any more.
 pub fn plan(view: &dyn View, chosen: &[Candidate]) -> Result<Option<CompactionPlan>, Fault> {
     let mut chosen = chosen.to_vec();
-    let (users, all) = loop {
+    let (ranges, all) = loop {
         let ids: BTreeSet<ChunkId> = chosen.iter().map(|candidate| candidate.chunk).collect();
-        let (users, all) = users_of(view, &ids, EXTENTS_MAX, &|_| true)?;
+        let (ranges, all) = live_ranges(view, &ids)?;
         if all || chosen.len() <= 1 {
-            break (users, all);
+            break (ranges, all);
         }
         chosen.truncate(chosen.len() / 2);
     };
-    // Keep as many sources as fit, assuming one piece for each extent.
-    let mut extents = 0;
-    let count = |chunk: ChunkId| users.iter().filter(|(_, extent)| extent.chunk == chunk).count();
+    // Keep as many sources as fit, assuming one piece for each range.
+    let mut total = 0;
+    let count = |chunk: ChunkId| ranges.iter().filter(|range| range.chunk == chunk).count();
     let fitting = chosen.iter().take_while(|candidate| {
-        extents += count(candidate.chunk);
-        extents <= PIECES_MAX
+        total += count(candidate.chunk);
+        total <= PIECES_MAX
     });
     let fitting = fitting.count().max(1);
     chosen.truncate(fitting);
     debug_assert!(all || chosen.len() <= 1);
 
     let mut pieces = Pieces::default();
-    for (_, extent) in &users {
+    for extent in &ranges {
         let Some(source) = chosen.iter().position(|candidate| candidate.chunk == extent.chunk) else { continue };
         if extent.chunk_end() <= chosen[source].len && !pieces.add(source as u16, extent) {
             break;
         }
     }
     Ok(CompactionPlan::of(&chosen, pieces))
+}
+
+/// The ranges of the chunks that files and snapshots use, in the order of their first files and offsets. Also returns
+/// whether the list is complete.
+///
+/// Extents that overlap in a chunk form one range. Each extent therefore stays contiguous in the new chunk, and those that
+/// share bytes move in the same compaction.
+fn live_ranges(view: &dyn View, chunks: &BTreeSet<ChunkId>) -> Result<(Vec<Extent>, bool), Fault> {
+    let (mut users, mut all) = users_of(view, chunks, EXTENTS_MAX, &|_| true)?;
+    if all && relocates_pre_images(view)? {
+        all = pre_images::visit(view, chunks, &mut |pre_image, extent| {
+            users.push((pre_image.inode, extent));
+            users.len() <= EXTENTS_MAX
+        })?;
+    }
+    users.sort_unstable_by_key(|(_, extent)| (extent.chunk, extent.chunk_offset));
+    let mut ranges: Vec<((InodeId, u64), Extent)> = Vec::new();
+    for (inode, extent) in users {
+        let place = (inode, extent.file_offset);
+        match ranges.last_mut() {
+            Some((first, range)) if range.chunk == extent.chunk && extent.chunk_offset < range.chunk_end() => {
+                range.len = range.len.max(extent.chunk_end() - range.chunk_offset);
+                *first = place.min(*first);
+            }
+            _ => ranges.push((place, extent)),
+        }
+    }
+    ranges.sort_by_key(|(first, _)| *first);
+    Ok((ranges.into_iter().map(|(_, range)| range).collect(), all))
+}
+
+/// At most `limit` pre-images that a compaction must still relocate.
+pub fn pre_images_left(
+    view: &dyn View,
+    chunk: ChunkId,
+    row: &CompactionRow,
+    limit: usize,
+) -> Result<Vec<ExtentPreImage>, Fault> {
+    let mut found = Vec::new();
+    if relocates_pre_images(view)? {
+        let moves = Moves::of(chunk, row);
+        let sources = row.sources.iter().map(|(source, _)| *source).collect();
+        pre_images::visit(view, &sources, &mut |pre_image, extent| {
+            found.extend(moves.moved_whole(&extent).map(|_| pre_image));
+            found.len() < limit
+        })?;
+    }
+    Ok(found)
 }
 
 /// At most `limit` extents that a compaction must still relocate, in the form that `Command::Relocate` takes.

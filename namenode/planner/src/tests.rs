@@ -3,5 +3,6 @@
 mod backups;
 mod compaction;
 mod model;
+mod pre_images;
 mod snapshots;
 mod stripes;

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dfs_meta::Command;
 use dfs_meta::machine::admin_state;
 use dfs_meta::state::rows::{self, ChunkRow, ChunkState, CompactionRow};
+use dfs_meta::{Command, Fault, View};
 use dfs_planner::compaction::{self, CompactionPlan};
 use dfs_proto::limits::RANGE_EXTENTS_MAX;
 use dfs_proto::msg::admin::Liveness;
@@ -188,7 +188,7 @@ fn order(
     Ok(())
 }
 
-/// Points all live extents at the new chunk, and ends the compaction.
+/// Points the extents of all files and snapshots at the new chunk, and ends the compaction.
 async fn relocate(
     namenode: &Arc<Namenode>,
     chunk: ChunkId,
@@ -199,10 +199,10 @@ async fn relocate(
     let mut relocated = row.state == ChunkState::Sealed;
     loop {
         let looked_for = compaction.clone();
-        let left = namenode.read_long(move |view| compaction::left(view, chunk, &looked_for, LEFT_MAX)).await?;
+        let commands = namenode.read_long(move |view| relocations(view, chunk, &looked_for)).await?;
         let mut moved = false;
-        for extents in left.chunks(RANGE_EXTENTS_MAX) {
-            match namenode.propose(Command::Relocate { chunk, extents: extents.to_vec() }).await {
+        for command in commands {
+            match namenode.propose(command).await {
                 Ok(_) => moved = true,
                 // All of them have changed meanwhile.
                 Err(error) if error.kind == ErrorKind::Stale => {}
@@ -223,6 +223,18 @@ async fn relocate(
     let freed_bytes = gone.sum::<u64>().saturating_sub(u64::from(row.len));
     info!(%chunk, bytes = row.len, sources = compaction.sources.len(), freed_bytes, "chunks compacted");
     end(namenode, chunk, Some(freed_bytes)).await
+}
+
+/// The next commands that point extents at the new chunk. The pre-images come first, because a chunk that has none follows
+/// the replication and the policies of its files alone.
+fn relocations(view: &dyn View, chunk: ChunkId, compaction: &CompactionRow) -> Result<Vec<Command>, Fault> {
+    let pre_images = compaction::pre_images_left(view, chunk, compaction, LEFT_MAX)?;
+    let extents = compaction::left(view, chunk, compaction, LEFT_MAX)?;
+    let of_snapshots = pre_images
+        .chunks(RANGE_EXTENTS_MAX)
+        .map(|page| Command::RelocatePreImages { chunk, pre_images: page.to_vec() });
+    let of_files = extents.chunks(RANGE_EXTENTS_MAX).map(|page| Command::Relocate { chunk, extents: page.to_vec() });
+    Ok(of_snapshots.chain(of_files).collect())
 }
 
 /// The lengths of the sources that still exist.

@@ -317,6 +317,7 @@ pub(super) fn administer(tx: &mut Tx<'_>, now: Timestamp, command: &Command) -> 
         Command::WriteOff { chunk, epoch, replicas } => write_off::write_off(tx, *chunk, *epoch, replicas)?,
         Command::BeginCompaction { sources, pieces, nodes } => compact::begin(tx, sources, pieces, nodes)?,
         Command::Relocate { chunk, extents } => compact::relocate(tx, *chunk, extents)?,
+        Command::RelocatePreImages { chunk, pre_images } => compact::relocate_pre_images(tx, *chunk, pre_images)?,
         Command::EndCompaction { chunk } => compact::end(tx, *chunk)?,
         Command::SetCoding { chunks, scheme } => crate::machine::stripes::set_coding(tx, chunks, *scheme)?,
         Command::Stripe(command) => crate::machine::stripes::apply(tx, command)?,

@@ -28,6 +28,7 @@ use crate::machine::groups::GroupsCommand;
 use crate::machine::history::Flush;
 use crate::machine::ops::rotation::RotationCommand;
 use crate::machine::stripes::StripeCommand;
+use crate::state::rows::ExtentPreImage;
 use crate::state::view::Change;
 
 /// One command in the log. The leader has put into it everything that `apply` must not look up elsewhere: the time, the
@@ -175,6 +176,10 @@ pub enum Command {
     /// identified by its inode and the end of its file range, and there are at most `RANGE_EXTENTS_MAX`. Skips those
     /// that are gone or refer to other data by now, and is refused if it skips all.
     Relocate { chunk: ChunkId, extents: Vec<(InodeId, u64)> } = 17,
+    /// As `Relocate`, for the extents that only snapshots have. It also skips those whose bytes are not contiguous in the
+    /// new chunk.
+    #[since(10)]
+    RelocatePreImages { chunk: ChunkId, pre_images: Vec<ExtentPreImage> } = 50,
     /// Ends a compaction. If it was abandoned before its new chunk was sealed, that chunk is deleted.
     EndCompaction { chunk: ChunkId } = 18,
     /// These sealed chunks are due to be erasure-coded with this scheme, or to be replicated again. At most

@@ -202,6 +202,7 @@ pub(crate) fn admit_command(tx: &Tx<'_>, command: &Command) -> Result<(), Failur
         | Command::DropReplica { .. }
         | Command::BeginCompaction { .. }
         | Command::Relocate { .. }
+        | Command::RelocatePreImages { .. }
         | Command::EndCompaction { .. }
         | Command::SetCoding { .. }
         | Command::Stripe(_)

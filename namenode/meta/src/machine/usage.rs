@@ -10,7 +10,7 @@ use crate::machine::domain::snapshots::{self, Loss};
 use crate::machine::tx::Tx;
 use crate::machine::{backup, chunks, stripes};
 use crate::state::extents;
-use crate::state::rows::{self, ChunkFileRow, ChunkRow, ExtentRow, FileSpan, KeptRow};
+use crate::state::rows::{self, ChunkFileRow, ChunkRow, ExtentPreImage, ExtentRow, FileSpan, KeptRow, PreImageRow};
 use crate::state::view::{Fault, View};
 
 /// The most extents that one command handles. It is small in tests, so that small files already take several commands.
@@ -39,7 +39,7 @@ enum User {
 #[derive(Default)]
 struct Delta {
     bytes: i64,
-    /// The replication of a file that began to use the chunk. The chunk's target is raised to at least this.
+    /// The replication of the data that the chunk has gained. The chunk's target is raised to at least this.
     replication: u8,
 }
 
@@ -145,11 +145,29 @@ impl Usage {
         to: &Extent,
     ) -> Result<(), Fault> {
         tx.put_without_pre_image(ExtentRow::key(inode, to), &ExtentRow::of(to))?;
-        self.delta(from, User::File(inode)).bytes -= i64::from(from.len);
-        let delta = self.delta(to, User::File(inode));
+        self.transfer(User::File(inode), replication, from, to);
+        Ok(())
+    }
+
+    /// As [`Usage::relocate`], for an extent that only snapshots have.
+    pub fn relocate_pre_image(
+        &mut self,
+        tx: &mut Tx<'_>,
+        pre_image: ExtentPreImage,
+        replication: u8,
+        from: &Extent,
+        to: &Extent,
+    ) -> Result<(), Fault> {
+        tx.put_without_pre_image(pre_image.key(), &PreImageRow(Some(rows::encode(&ExtentRow::of(to))?)))?;
+        self.transfer(User::Snapshots, replication, from, to);
+        Ok(())
+    }
+
+    fn transfer(&mut self, user: User, replication: u8, from: &Extent, to: &Extent) {
+        self.delta(from, user).bytes -= i64::from(from.len);
+        let delta = self.delta(to, user);
         delta.bytes += i64::from(to.len);
         delta.replication = delta.replication.max(replication);
-        Ok(())
     }
 
     /// The command has only moved bytes to other chunks, so the files have lost nothing.
@@ -173,6 +191,9 @@ impl Usage {
             let target = row.target;
             while let Some(((_, user), delta)) = deltas.next_if(|((next, _), _)| *next == chunk) {
                 row.live_bytes = shifted(row.live_bytes, delta.bytes, "live bytes of a chunk")?;
+                if delta.bytes > 0 {
+                    row.target = stripes::raise_replication(tx, chunk, &row, delta.replication)?;
+                }
                 let inode = match user {
                     User::File(inode) => inode,
                     User::Snapshots => {
@@ -182,9 +203,6 @@ impl Usage {
                 };
                 tx.totals.counts.mapped_bytes =
                     shifted(tx.totals.counts.mapped_bytes, delta.bytes, "mapped bytes of the cluster")?;
-                if delta.bytes > 0 {
-                    row.target = stripes::raise_replication(tx, chunk, &row, delta.replication)?;
-                }
                 count_file(tx, chunk, inode, delta.bytes)?;
             }
             if row.is_sealed() && row.live_bytes == 0 && !backup::retain(tx, chunk, &row)? {

@@ -189,7 +189,8 @@ pub use sessions::{
 };
 pub use settings::{DefaultsRow, SettingRow, delegations_enabled, min_copies_of, setting};
 pub use snapshots::{
-    KeptRow, PreImageRow, SnapshotRow, SnapshotsRow, kept, kept_of, snapshot, snapshot_of, snapshots, snapshots_row,
+    ExtentPreImage, KeptRow, PreImageRow, SnapshotRow, SnapshotsRow, extent_pre_images, kept, kept_of, snapshot,
+    snapshot_of, snapshots, snapshots_row,
 };
 pub(crate) use stripes::count_due;
 pub use stripes::due_chunks_from;

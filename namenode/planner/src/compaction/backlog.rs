@@ -23,7 +23,7 @@ const PAGE: usize = if cfg!(test) { 10 } else { 4096 };
 /// How often one search starts again because its choice was out of date.
 const ATTEMPTS_MAX: usize = 8;
 
-/// The search for chunks that clones share reads about this many rows at a time, and then pauses.
+/// The search for chunks with shared bytes reads about this many rows at a time, and then pauses.
 const SHARED_ROWS: usize = 2048;
 const SHARED_PAUSE: Duration = Duration::from_secs(2);
 
@@ -36,7 +36,7 @@ pub struct Backlog {
     cursor: Option<ChunkId>,
     /// Where another scan must start after it.
     missed: Option<ChunkId>,
-    /// Where and when the search for chunks that clones share continues.
+    /// Where and when the search for chunks with shared bytes continues.
     shared: (ChunkId, Duration),
 }
 
@@ -90,8 +90,8 @@ impl Backlog {
         Ok(())
     }
 
-    /// Continues a slow walk over all chunks, which finds those that are mostly dead once the bytes of clones count once.
-    /// Their rows do not show that.
+    /// Continues a slow walk over all chunks, which finds those that are mostly dead if the bytes that clones and
+    /// snapshots share count once. Their rows do not show that.
     pub fn find_shared(&mut self, view: &dyn View, now: Duration) -> Result<(), Fault> {
         if now < self.shared.1 {
             return Ok(());

@@ -1,4 +1,5 @@
-//! Counts the bytes of a chunk once, however many clones use them. `ChunkRow::live_bytes` counts them for each file.
+//! Counts the bytes of a chunk once, however many clones and snapshots use them. `ChunkRow::live_bytes` counts them for
+//! each extent and each pre-image. After an overwrite, the pre-image has the whole old extent, and the file has its remains.
 
 use dfs_meta::machine::compactable::{Purpose, SMALL_BYTES};
 use dfs_meta::state::rows::{self, ChunkRow};
@@ -9,11 +10,13 @@ use super::source::Source;
 
 /// A chunk with more files is assumed to be a pack of small files.
 const FILES_MAX: usize = 1024;
-/// The extents that are read for one chunk, including those in other chunks.
+/// The extents that are read for one chunk, including those in other chunks. As many pre-images are read.
 const EXTENTS_MAX: usize = 16 << 10;
 
-/// The bytes of a chunk that its files use, if that is less than half although its row says more. Adds the rows that it
-/// reads to `read`.
+/// The bytes of a chunk that files and snapshots use, if that is less than half although its row says more. Adds the rows
+/// that it reads to `read`.
+///
+/// The result is an upper bound. Only the pre-images of the chunk's present files are read, and all others count in full.
 pub(super) fn few_live_bytes(
     view: &dyn View,
     chunk: ChunkId,
@@ -33,7 +36,7 @@ pub(super) fn few_live_bytes(
         return Ok(None);
     }
     let (mut ranges, mut extents) = (Vec::new(), 0);
-    for (inode, mut bytes_left) in files {
+    for &(inode, mut bytes_left) in &files {
         let Some(file) = rows::inode(view, inode)? else { return Ok(None) };
         rows::extents_back(view, file.span(inode), 0, &mut |extent| {
             if extent.chunk == chunk {
@@ -47,8 +50,23 @@ pub(super) fn few_live_bytes(
             return Ok(None);
         }
     }
+    let (mut unseen_bytes, mut pre_images) = (rows::kept_of(view, chunk)?.map_or(0, |kept| kept.bytes), 0);
+    for (inode, _) in files {
+        if unseen_bytes == 0 || pre_images >= EXTENTS_MAX {
+            break;
+        }
+        rows::extent_pre_images(view, Some(inode), &mut |_, extent| {
+            if let Some(extent) = extent.filter(|extent| extent.chunk == chunk) {
+                unseen_bytes = unseen_bytes.saturating_sub(extent.len.into());
+                ranges.push((extent.chunk_offset, extent.chunk_end()));
+            }
+            pre_images += 1;
+            unseen_bytes > 0 && pre_images < EXTENTS_MAX
+        })?;
+    }
+    *read += pre_images;
     ranges.sort_unstable();
-    let (mut live_bytes, mut reached) = (0, 0);
+    let (mut live_bytes, mut reached) = (unseen_bytes, 0);
     for (start, end) in ranges {
         live_bytes += u64::from(end.saturating_sub(start.max(reached)));
         reached = reached.max(end);

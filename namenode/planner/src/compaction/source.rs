@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use dfs_meta::inspect::health::Known;
 use dfs_meta::machine::compactable::{Purpose, is_in_use};
+use dfs_meta::machine::ops::compact::relocates_pre_images;
 use dfs_meta::machine::stripes;
 use dfs_meta::state::rows::{self, ChunkRow};
 use dfs_meta::state::view::{Fault, View};
@@ -37,12 +38,15 @@ pub struct Source {
     pub needed: u8,
     /// Replacing a member of a stripe means encoding the stripe again, which only freed space justifies.
     pub in_stripe: bool,
+    /// Pre-images refer to it. Defragmentation would move a file's extents away from the pre-images that share their bytes.
+    pub has_pre_images: bool,
 }
 
-/// `None` if the chunk is gone, open or truncated, or has bytes that only snapshots use: those cannot be relocated.
+/// `None` if the chunk is gone, open or truncated, or has pre-images that the rules in force cannot relocate.
 pub fn source(view: &dyn View, chunk: ChunkId) -> Result<Option<Source>, Fault> {
     let Some(row) = rows::chunk(view, chunk)?.filter(is_in_use) else { return Ok(None) };
-    if rows::kept_of(view, chunk)?.is_some() || rows::lost_end(view, chunk)? > 0 {
+    let has_pre_images = rows::kept_of(view, chunk)?.is_some();
+    if (has_pre_images && !relocates_pre_images(view)?) || rows::lost_end(view, chunk)? > 0 {
         return Ok(None);
     }
     let (target, needed) = stripes::as_replicated(view, chunk, &row)?;
@@ -52,7 +56,7 @@ pub fn source(view: &dyn View, chunk: ChunkId) -> Result<Option<Source>, Fault> 
         policies.insert(codec::encode(&policy).map_err(|error| Fault(format!("policy of inode {inode}: {error}")))?);
     }
     let form = Form { target, class: rows::chunk_class(view, chunk)?, scheme: stripes::wanted(view, chunk)?, policies };
-    Ok(Some(Source { chunk, row, form, needed, in_stripe: stripes::is_member(view, chunk)? }))
+    Ok(Some(Source { chunk, row, form, needed, in_stripe: stripes::is_member(view, chunk)?, has_pre_images }))
 }
 
 impl Source {
@@ -60,7 +64,7 @@ impl Source {
         match purpose {
             Purpose::Reclaim => purpose.selects(&self.row),
             Purpose::Merge => purpose.selects(&self.row) && !self.in_stripe,
-            Purpose::Defragment => !self.in_stripe,
+            Purpose::Defragment => !self.in_stripe && !self.has_pre_images,
         }
     }
 

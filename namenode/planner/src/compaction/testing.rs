@@ -10,7 +10,7 @@ use dfs_meta::state::view::{Fault, View};
 use dfs_proto::ChunkId;
 use dfs_proto::limits::CHUNK_MAX;
 
-use super::{Backlog, Candidate, CompactionPlan, Conditions, Index, Purpose, busy, left};
+use super::{Backlog, Candidate, CompactionPlan, Conditions, Index, Purpose, busy, left, pre_images_left};
 use crate::testing::{NODES, Rig};
 
 /// The first `limit` mostly dead chunks that a new leader would consider.
@@ -38,8 +38,20 @@ pub fn all_well(busy: &BTreeSet<ChunkId>) -> Conditions<'_> {
 pub fn carry_out(rig: &mut Rig, CompactionPlan { sources, pieces, target, .. }: CompactionPlan) -> Vec<Event> {
     let (chunk, nodes) = (rig.totals().next_chunk, NODES[..usize::from(target)].to_vec());
     rig.apply(Command::BeginCompaction { sources, pieces, nodes }).unwrap();
-    let extents = left(&rig.state, chunk, &rows::compaction(&rig.state, chunk).unwrap().unwrap(), 999).unwrap();
-    for outcome in rig.apply_batch(vec![Command::Relocate { chunk, extents }, Command::EndCompaction { chunk }]) {
+    finish(rig, chunk)
+}
+
+/// Relocates all pre-images and extents to the new chunk of a compaction, ends it, and returns the events.
+pub fn finish(rig: &mut Rig, chunk: ChunkId) -> Vec<Event> {
+    let row = rows::compaction(&rig.state, chunk).unwrap().unwrap();
+    let pre_images = pre_images_left(&rig.state, chunk, &row, 999).unwrap();
+    let extents = left(&rig.state, chunk, &row, 999).unwrap();
+    let commands = [
+        (!pre_images.is_empty()).then_some(Command::RelocatePreImages { chunk, pre_images }),
+        (!extents.is_empty()).then_some(Command::Relocate { chunk, extents }),
+        Some(Command::EndCompaction { chunk }),
+    ];
+    for outcome in rig.apply_batch(commands.into_iter().flatten().collect()) {
         outcome.unwrap();
     }
     rig.events.clone()

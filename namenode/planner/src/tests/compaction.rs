@@ -239,8 +239,8 @@ fn a_snapshot_names_the_new_place_as_well_and_keeps_nothing_of_the_old() {
 }
 
 #[test]
-fn a_chunk_of_which_snapshots_keep_something_is_no_source() {
-    let mut rig = Rig::new();
+fn a_chunk_with_pre_images_is_a_source_from_rules_10() {
+    let mut rig = Rig::under_rules(9);
     let (_, old) = mostly_dead(&mut rig, "a");
     rig.apply(Command::TakeSnapshot { name: name("s"), mark: 0, late: 0, anyway: false }).unwrap();
     let found = |rig: &Rig| -> Vec<ChunkId> {
@@ -250,4 +250,8 @@ fn a_chunk_of_which_snapshots_keep_something_is_no_source() {
     assert_eq!(found(&rig), [old]);
     rig.unlink(InodeId::ROOT, "a", None).unwrap();
     assert_eq!(found(&rig), []);
+    let relocate = Command::RelocatePreImages { chunk: old, pre_images: Vec::new() };
+    assert_eq!(kind_of(rig.apply(relocate)), Some(ErrorKind::NotSupported));
+    rig.apply(Command::SetRules(10)).unwrap();
+    assert_eq!(found(&rig), [old]);
 }

@@ -8,7 +8,8 @@ use dfs_proto::msg::meta::{Hold, NewNode, Op, RenameMode};
 use dfs_proto::{ChunkId, Extent, InodeId, SetAttr, SnapshotId};
 use proptest::prelude::*;
 
-use crate::compaction::{Candidate, CompactionPlan, left, plan};
+use crate::compaction::testing::finish;
+use crate::compaction::{Candidate, CompactionPlan, plan, source};
 use crate::testing::{NODES, Rig, Watched, name};
 
 const ROOT: InodeId = InodeId::ROOT;
@@ -74,13 +75,12 @@ fn remove(rig: &mut Rig, text: &str) {
     rig.apply(Command::RemoveSnapshot { name: name(text) }).unwrap();
 }
 
-/// Compacts the live bytes of all chunks in which snapshots keep nothing, and relocates the files' extents.
+/// Compacts the live bytes of all chunks that can be sources.
 fn compact(rig: &mut Rig, compacted: &mut Compacted) {
-    let kept: Vec<ChunkId> = rows::kept(&rig.state).unwrap().into_iter().map(|(chunk, _)| chunk).collect();
     let mut found = Vec::new();
     rows::chunks(&rig.state, &mut |chunk, row| {
-        if row.is_sealed() && row.live_bytes <= row.len.into() && !kept.contains(&chunk) {
-            let (live_bytes, replicas) = (row.live_bytes as u32, row.replicas.len() as u8);
+        if source(&rig.state, chunk).unwrap().is_some() {
+            let (live_bytes, replicas) = (row.live_bytes.min(row.len.into()) as u32, row.replicas.len() as u8);
             let (epoch, len, target) = (row.epoch, row.len, row.target);
             found.push(Candidate { chunk, epoch, len, live_bytes, target, replicas, short: false });
         }
@@ -96,9 +96,7 @@ fn compact(rig: &mut Rig, compacted: &mut Compacted) {
         at += piece.len;
     }
     rig.apply(Command::BeginCompaction { sources, pieces, nodes: NODES[..3].to_vec() }).unwrap();
-    let extents = left(&rig.state, chunk, &rows::compaction(&rig.state, chunk).unwrap().unwrap(), 99).unwrap();
-    rig.apply(Command::Relocate { chunk, extents }).unwrap();
-    rig.apply(Command::EndCompaction { chunk }).unwrap();
+    finish(rig, chunk);
 }
 
 fn rows_in(state: &MemoryView, wanted: Table) -> usize {
@@ -284,6 +282,9 @@ proptest! {
             if number == upgrade_at.saturating_sub(15) {
                 prop_assert_eq!(rows_in(&rig.state, Table::PreImageIndex), 0);
                 rig.apply(Command::SetRules(5)).unwrap();
+            }
+            if number == upgrade_at {
+                rig.apply(Command::SetRules(10)).unwrap();
             }
             run(&mut rig, directory, step, &mut taken, &mut compacted);
             for (snapshot, then) in &taken {

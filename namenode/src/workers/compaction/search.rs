@@ -83,6 +83,8 @@ pub struct Search {
     given_up: BTreeMap<ChunkId, Instant>,
     /// Compactions abandoned since the last success.
     failures: u32,
+    /// The rules under which the backlogs were filled. Newer rules can admit more sources.
+    rules: Option<u32>,
 }
 
 impl Search {
@@ -95,6 +97,7 @@ impl Search {
             turns: [Purpose::Reclaim, Purpose::Merge, Purpose::Defragment],
             given_up: BTreeMap::new(),
             failures: 0,
+            rules: None,
         }
     }
 
@@ -184,6 +187,11 @@ impl Search {
         index: Option<&Index>,
         elapsed: Duration,
     ) -> Result<(), Fault> {
+        let rules = rows::rules(view)?;
+        if self.rules.replace(rules).is_some_and(|before| before != rules) {
+            self.mostly_dead.rescan();
+            self.small.rescan();
+        }
         for chunk in hinted.chunks {
             let source = compaction::source(view, chunk)?;
             self.mostly_dead.update(chunk, source.clone(), elapsed);

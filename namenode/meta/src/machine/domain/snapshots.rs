@@ -7,10 +7,11 @@ use dfs_proto::{ErrorKind, Extent, InodeId, SnapshotId};
 
 use super::retained::{add, delete_if_unused, is_limited, snapshot_bytes};
 use super::{WALK_MAX, chain};
+use crate::machine::ops::compact::relocates_pre_images;
 use crate::machine::pre_images::SnapshotView;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::usage::shifted;
-use crate::state::extents;
+use crate::state::extents::{self, ExtentSet};
 use crate::state::rows::history::Creator;
 use crate::state::rows::retained::{
     self, CountedExtentRow, CountedRootRow, CountedSnapshotRow, RecountRow, Root, TotalRow,
@@ -134,7 +135,7 @@ pub(crate) fn lost(tx: &mut Tx<'_>, losses: impl IntoIterator<Item = (InodeId, L
         let Some(holder) = newest_with(tx.view(), file, NO_BOUND)? else { continue };
         lost.sort_unstable_by_key(|extent| extent.file_offset);
         if has_gained {
-            let mut back = mapped_by(tx.view(), file, &lost)?;
+            let mut back = mapped_by(tx.view(), file, &lost, extents::are_aligned)?;
             back.sort_unstable_by_key(|extent| extent.file_offset);
             lost = lost.iter().flat_map(|extent| extents::without(extent, &back)).collect();
         }
@@ -153,7 +154,15 @@ pub fn retains_overwrites(view: &dyn View, file: InodeId) -> Result<bool, Fault>
 /// Charges a snapshot with the parts of `lost` that it has.
 fn charge(tx: &mut Tx<'_>, holder: Root, file: InodeId, lost: &[Extent]) -> Result<(), Fault> {
     let mut bytes = 0;
-    let kept = mapped_by(&SnapshotView::at(tx.view(), holder.1)?.with_short_pages(), file, lost)?;
+    let snapshot_view = SnapshotView::at(tx.view(), holder.1)?.with_short_pages();
+    let kept = if relocates_pre_images(tx.view())? {
+        // Equal bytes can be in different chunks, so only the file offsets are compared. If the snapshot has other bytes
+        // in a range, the file has lost those earlier, and the snapshot is already charged with the range.
+        let disjoint: Vec<Extent> = lost.iter().copied().collect::<ExtentSet>().iter().copied().collect();
+        uncharged(tx.view(), holder, file, &mapped_by(&snapshot_view, file, &disjoint, |_, _| true)?)?
+    } else {
+        mapped_by(&snapshot_view, file, lost, extents::are_aligned)?
+    };
     for extent in kept {
         // A restore can return a range, which the file then loses again.
         let earlier = tx.get(&CountedExtentRow::key(holder, file, &extent))?.map_or(0, |row| row.0.len);
@@ -163,6 +172,20 @@ fn charge(tx: &mut Tx<'_>, holder: Root, file: InodeId, lost: &[Extent]) -> Resu
         }
     }
     add_bytes(tx, holder.0, bytes)
+}
+
+/// The parts of these extents whose file ranges the snapshot is not charged with.
+fn uncharged(view: &dyn View, holder: Root, file: InodeId, extents: &[Extent]) -> Result<Vec<Extent>, Fault> {
+    let mut left = Vec::new();
+    for extent in extents {
+        let mut at = extent.file_offset;
+        for charged in retained::counted_within(view, holder, file, extent)? {
+            left.extend(extent.clip(at, charged.file_offset));
+            at = charged.file_end();
+        }
+        left.extend(extent.clip(at, u64::MAX));
+    }
+    Ok(left)
 }
 
 fn add_bytes(tx: &mut Tx<'_>, directory: InodeId, bytes: i64) -> Result<(), Fault> {
@@ -208,14 +231,19 @@ fn ever_above(view: &dyn View, inode: InodeId) -> Result<BTreeSet<InodeId>, Faul
     Ok(found)
 }
 
-/// The parts of `wanted`, which is in order, that the file maps to the same bytes in this view.
-fn mapped_by(view: &dyn View, inode: InodeId, mut wanted: &[Extent]) -> Result<Vec<Extent>, Fault> {
+/// The parts of `wanted`, which is in order, that the file maps in this view with an extent that `matches`.
+fn mapped_by(
+    view: &dyn View,
+    inode: InodeId,
+    mut wanted: &[Extent],
+    matches: fn(&Extent, &Extent) -> bool,
+) -> Result<Vec<Extent>, Fault> {
     let (file, mut found) = (FileSpan { inode, size_bytes: u64::MAX - 1 }, Vec::new());
     while let Some(from) = wanted.first().map(|first| first.file_offset) {
         let mut skipped = 0;
         rows::extents_past(view, file, from, &mut |extent| {
             let reached = &wanted[..wanted.partition_point(|other| other.file_offset < extent.file_end())];
-            let same = reached.iter().filter(|other| extents::are_aligned(other, &extent));
+            let same = reached.iter().filter(|other| matches(other, &extent));
             found.extend(same.filter_map(|other| other.clip(extent.file_offset, extent.file_end())));
             skipped = if reached.is_empty() { skipped + 1 } else { 0 };
             wanted = &wanted[reached.iter().take_while(|other| other.file_end() <= extent.file_end()).count()..];

@@ -6,12 +6,19 @@ use dfs_proto::limits::{CHUNK_MAX, COMPACTION_PIECES_MAX, COMPACTION_SOURCES_MAX
 use dfs_proto::msg::node::Piece;
 use dfs_proto::{ChunkId, Epoch, ErrorKind, Extent, InodeId, NodeId};
 
-use crate::machine::chunks;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::usage::Usage;
+use crate::machine::{chunks, rules, stripes};
 use crate::state::extents;
-use crate::state::rows::{self, ChunkRow, ChunkState, CompactionRow, Content, ExtentRow};
-use crate::state::view::Fault;
+use crate::state::rows::{self, ChunkRow, ChunkState, CompactionRow, Content, ExtentPreImage, ExtentRow};
+use crate::state::view::{Fault, View};
+
+const PRE_IMAGE_RULES: u32 = 10;
+
+/// Whether a compaction can move the extents that only snapshots have.
+pub fn relocates_pre_images(view: &dyn View) -> Result<bool, Fault> {
+    rules::hold(view, PRE_IMAGE_RULES)
+}
 
 pub(crate) fn begin(
     tx: &mut Tx<'_>,
@@ -36,7 +43,7 @@ pub(crate) fn begin(
     // The new chunk must survive as many losses as its sources.
     let (mut target, mut needed) = (1, 1);
     for ((source, _), row) in sources.iter().zip(&rows) {
-        let (wanted, replicas) = crate::machine::stripes::as_replicated(tx.view(), *source, row)?;
+        let (wanted, replicas) = stripes::as_replicated(tx.view(), *source, row)?;
         (target, needed) = (wanted.max(target), usize::from(replicas).max(needed));
     }
     check_nodes(tx, nodes, target)?;
@@ -80,7 +87,44 @@ fn check_nodes(tx: &Tx<'_>, nodes: &[NodeId], target: u8) -> Result<(), Failure>
 }
 
 pub(crate) fn relocate(tx: &mut Tx<'_>, chunk: ChunkId, extents: &[(InodeId, u64)]) -> Result<(), Failure> {
-    if extents.len() > RANGE_EXTENTS_MAX {
+    relocate_each(tx, chunk, extents, |tx, usage, moves, len, &(inode, end)| {
+        let Some((extent, moved)) = moved(tx, moves, inode, end)? else { return Ok(false) };
+        if moved.iter().any(|extent| extent.chunk_end() > len) {
+            return Ok(false);
+        }
+        relocate_one(tx, usage, inode, &extent, &moved)?;
+        Ok(true)
+    })
+}
+
+pub(crate) fn relocate_pre_images(
+    tx: &mut Tx<'_>,
+    chunk: ChunkId,
+    pre_images: &[ExtentPreImage],
+) -> Result<(), Failure> {
+    rules::require(tx, PRE_IMAGE_RULES)?;
+    relocate_each(tx, chunk, pre_images, |tx, usage, moves, len, &pre_image| {
+        let Some(row) = tx.get(&pre_image.key())? else { return Ok(false) };
+        let Some(extent) = pre_image.extent(row)? else { return Ok(false) };
+        let Some(moved) = moves.moved_whole(&extent).filter(|moved| moved.chunk_end() <= len) else { return Ok(false) };
+        // The file may be gone, so the source's replication stands for it. It may have risen since the compaction began.
+        let source = rows::chunk(tx.view(), extent.chunk)?
+            .ok_or_else(|| Fault(format!("a snapshot refers to chunk {}, which does not exist", extent.chunk)))?;
+        let replication = stripes::replication(tx.view(), extent.chunk, &source)?;
+        usage.relocate_pre_image(tx, pre_image, replication, &extent, &moved)?;
+        Ok(true)
+    })
+}
+
+/// Seals the new chunk if necessary, and calls `relocate` for each item, which returns whether it has moved the item. It
+/// gets the length of the new chunk, because that may have been truncated since it was sealed.
+fn relocate_each<T>(
+    tx: &mut Tx<'_>,
+    chunk: ChunkId,
+    items: &[T],
+    relocate: impl Fn(&mut Tx<'_>, &mut Usage, &Moves, u32, &T) -> Result<bool, Failure>,
+) -> Result<(), Failure> {
+    if items.len() > RANGE_EXTENTS_MAX {
         return Err(refuse(ErrorKind::Malformed, "too many extents in one command"));
     }
     let over = || refuse(ErrorKind::Stale, format!("chunk {chunk} is not a compaction target"));
@@ -89,26 +133,19 @@ pub(crate) fn relocate(tx: &mut Tx<'_>, chunk: ChunkId, extents: &[(InodeId, u64
     let len = row.len;
     if row.state == ChunkState::Compacting {
         chunks::compacted(tx, chunk, row)?;
-        crate::machine::stripes::inherit(tx, &compaction.sources, chunk)?;
+        stripes::inherit(tx, &compaction.sources, chunk)?;
     }
     let moves = Moves::of(chunk, &compaction);
     let mut usage = Usage::default();
-    let mut relocated = 0;
-    for (inode, end) in extents {
-        let Some((extent, moved)) = moved(tx, &moves, *inode, *end)? else { continue };
-        // Skip extents beyond the end of the new chunk, which may have been truncated since.
-        if moved.iter().any(|extent| extent.chunk_end() > len) {
-            continue;
-        }
-        relocate_one(tx, &mut usage, *inode, &extent, &moved)?;
-        relocated += 1;
+    let mut has_moved = false;
+    for item in items {
+        has_moved |= relocate(tx, &mut usage, &moves, len, item)?;
     }
-    if relocated == 0 {
+    if !has_moved {
         return Err(refuse(ErrorKind::Stale, "none of the extents refers to the compacted data"));
     }
     usage.ignore_losses();
-    usage.settle(tx)?;
-    Ok(())
+    Ok(usage.settle(tx)?)
 }
 
 /// The file's extent that ends at `end`, and the extents with the same bytes in the new chunk.
@@ -191,6 +228,12 @@ impl Moves {
             at = end;
         }
         Some(extents::coalesce(found))
+    }
+
+    /// As [`Moves::moved`], but `None` unless the bytes are contiguous in the new chunk. A pre-image cannot be split,
+    /// because the keys of its parts could belong to other pre-images or to current extents.
+    pub fn moved_whole(&self, extent: &Extent) -> Option<Extent> {
+        self.moved(extent).filter(|moved| moved.len() == 1)?.pop()
     }
 }
 

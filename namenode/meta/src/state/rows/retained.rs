@@ -3,7 +3,7 @@
 use dfs_proto::{Extent, InodeId, SnapshotId};
 use serde::{Deserialize, Serialize};
 
-use super::{ExtentRow, Key, Row, collect_range, collect_rows, for_each, get, number_at, prefix_end, row};
+use super::{ExtentRow, Key, Row, collect_range, collect_rows, for_each, get, number_at, prefix_end, row, scan};
 use crate::state::view::{Fault, Table, View};
 
 /// The first byte of a key in `Table::Domains`, after those of `super::domains`. Numbers follow it.
@@ -111,7 +111,8 @@ pub fn counted_before(view: &dyn View, directory: InodeId, end: SnapshotId) -> R
     found.transpose()
 }
 
-/// A range that a file has lost and a counted snapshot retains.
+/// A range that a file has lost and a counted snapshot retains. Compaction does not update the row, so the bytes may have
+/// left the chunk that it names.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
 pub struct CountedExtentRow(pub ExtentRow);
 
@@ -127,6 +128,25 @@ pub fn counted_extents(view: &dyn View, root: Root, limit: usize) -> Result<Vec<
         let [_, _, file, end] = numbers_of(key)?;
         Ok((InodeId(file), row.extent(end)?))
     })
+}
+
+/// The extents of a snapshot that overlap the file range of `within`, in the order of their ends.
+pub(crate) fn counted_within(
+    view: &dyn View,
+    root: Root,
+    file: InodeId,
+    within: &Extent,
+) -> Result<Vec<Extent>, Fault> {
+    let [start, end] =
+        [within.file_offset + 1, u64::MAX].map(|end| bytes_of(EXTENT, &[root.0.0, root.1.0, file.0, end]));
+    let mut found = Vec::new();
+    scan(view, &start, &end, |key, CountedExtentRow(row)| {
+        let [_, _, _, end] = numbers_of(key)?;
+        let extent = row.extent(end)?;
+        found.extend((extent.file_offset < within.file_end()).then_some(extent));
+        Ok(end < within.file_end())
+    })?;
+    Ok(found)
 }
 
 /// Visits the length of every counted extent, for `fsck`.

@@ -1,9 +1,9 @@
 //! Snapshots, and the pre-images that keep the earlier values of rows for them.
 
-use dfs_proto::{ChunkId, InodeId, Name, SnapshotId, Timestamp};
+use dfs_proto::{ChunkId, Extent, InodeId, Name, SnapshotId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{Key, Row, collect_rows, get, number_at, row};
+use super::{ExtentRow, Key, Row, collect_rows, decode, get, number_at, row, scan_prefix};
 use crate::state::view::{Fault, Table, View};
 
 /// Follows the values of `Table::pre_image_code`.
@@ -73,6 +73,43 @@ impl PreImageRow {
         let split = split.ok_or_else(|| Fault(format!("{} key {key:02x?} is too short", Table::PreImages.name())))?;
         Ok((&key[1..split], SnapshotId(number_at(Table::PreImages, key, split)?)))
     }
+}
+
+/// Identifies the pre-image of an extent.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Debug)]
+pub struct ExtentPreImage {
+    pub inode: InodeId,
+    /// The end of the extent's file range.
+    pub end: u64,
+    /// The snapshot that the pre-image was saved for.
+    pub snapshot: SnapshotId,
+}
+
+impl ExtentPreImage {
+    pub(crate) fn key(self) -> Key<PreImageRow> {
+        PreImageRow::key(Table::Extents, ExtentRow::key_at(self.inode, self.end).bytes(), self.snapshot)
+    }
+
+    /// The extent that the pre-image holds, or `None` if it records that there was none.
+    pub(crate) fn extent(self, PreImageRow(row): PreImageRow) -> Result<Option<Extent>, Fault> {
+        row.map(|row| decode::<ExtentRow>(self.key().bytes(), &row)?.extent(self.end)).transpose()
+    }
+}
+
+/// Visits the pre-images of one file's extents, or of all extents, until `visit` returns false.
+pub fn extent_pre_images(
+    view: &dyn View,
+    file: Option<InodeId>,
+    visit: &mut dyn FnMut(ExtentPreImage, Option<Extent>) -> bool,
+) -> Result<(), Fault> {
+    let code = Table::Extents.pre_image_code().into_iter();
+    let prefix: Vec<u8> = code.chain(file.into_iter().flat_map(|file| file.0.to_be_bytes())).collect();
+    scan_prefix::<PreImageRow>(view, &prefix, |key, row| {
+        let number = |at| number_at(Table::PreImages, key, at);
+        let pre_image =
+            ExtentPreImage { inode: InodeId(number(1)?), end: number(9)?, snapshot: SnapshotId(number(17)?) };
+        Ok(visit(pre_image, pre_image.extent(row)?))
+    })
 }
 
 /// The bytes of a chunk that only snapshots use. They count as live.

@@ -152,7 +152,7 @@ fn a_backlog_evicts_only_old_chunks_and_only_for_a_waiting_scan() {
 }
 
 #[test]
-fn a_chunk_returns_to_the_backlog_when_no_snapshot_keeps_it_any_more() {
+fn a_chunk_enters_the_backlog_when_no_snapshot_needs_most_of_it_any_more() {
     let mut rig = Rig::new();
     let file = rig.write_new(ROOT, "f", 8 * MIB);
     rig.snapshot_root("s");

@@ -45,7 +45,7 @@ impl World {
 
 impl User {
     /// Takes a snapshot of one directory, damages its files and restores them. The snapshot stays until the next call,
-    /// which only removes it, because a snapshot prevents compaction.
+    /// which only removes it, because the checks expect less of a chunk that a snapshot holds.
     pub async fn damage_and_restore(&mut self) -> Result<()> {
         if self.state.directory_snapshot.is_some() {
             return self.remove_directory_snapshots().await;
