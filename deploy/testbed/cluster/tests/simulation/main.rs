@@ -3,6 +3,7 @@
 //! * `bed`, `disk`: the machines, their nodes, disks and clients.
 //! * `faults`: partitions, slow links and stopped nodes.
 //! * `model`: the seeded test of all features together.
+//! * `ageing`: the space that overwrites, removals and rolling snapshots leave in use.
 //! * `groups`: metadata groups that share the datanodes.
 //! * `transactions`: the two-phase commit between groups, and how groups scale.
 //! * `moves`: moves between groups.
@@ -22,6 +23,7 @@
 //! * `buckets`, `removals`: what restores, copies and removals must keep.
 //! * `returning`, `moved`, `restored`, `rewritten`, `sessions`: fixed scenarios that a seed is unlikely to produce.
 
+mod ageing;
 mod bed;
 mod buckets;
 mod bursts;
