@@ -3,8 +3,12 @@
 groups:
   - name: dfs
     rules:
+      # A namenode that is down exports nothing, so the second part finds clusters in which no namenode of group 0
+      # answers. DfsGroupUnreachable reports the same for the other groups.
       - alert: DfsNoLeader
-        expr: max by (cluster, metadata_group) (dfs_raft_leader) == 0
+        expr: |
+          max by (cluster, metadata_group) (dfs_raft_leader) == 0
+          or (max by (cluster) (up{job=~"dfs-namenode.*"}) unless on (cluster) dfs_raft_leader{metadata_group=""})
         for: 30s
         labels: {severity: critical}
         annotations:

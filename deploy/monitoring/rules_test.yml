@@ -436,3 +436,46 @@ tests:
             exp_annotations:
               summary: "Cluster c (group 1) has no leader and serves no requests."
               runbook_url: docs/operations.md#dfsnoleader
+
+  # A namenode that is down exports no series. All namenodes of cluster c stop, one after the other. In cluster d only
+  # those of group 0 stop. Cluster e keeps its leader, and Prometheus scrapes only a mount of cluster f.
+  - interval: 1m
+    input_series:
+      - series: 'up{cluster="c",instance="nn1",job="dfs-namenode"}'
+        values: 1x9 0x50
+      - series: 'dfs_raft_leader{cluster="c",instance="nn1"}'
+        values: 1x9 stale
+      - series: 'up{cluster="c",instance="nn2",job="dfs-namenode"}'
+        values: 1x14 0x45
+      - series: 'dfs_raft_leader{cluster="c",instance="nn2"}'
+        values: 0x14 stale
+      - series: 'up{cluster="d",instance="nn1",job="dfs-namenode"}'
+        values: 1x9 0x50
+      - series: 'dfs_raft_leader{cluster="d",instance="nn1"}'
+        values: 1x9 stale
+      - series: 'up{cluster="d",instance="nn1-g1",job="dfs-namenode"}'
+        values: 1x60
+      - series: 'dfs_raft_leader{cluster="d",instance="nn1-g1",metadata_group="1"}'
+        values: 1x60
+      - series: 'up{cluster="e",instance="nn1",job="dfs-namenode"}'
+        values: 1x60
+      - series: 'dfs_raft_leader{cluster="e",instance="nn1"}'
+        values: 1x60
+      - series: 'up{cluster="e",instance="nn2",job="dfs-namenode"}'
+        values: 0x60
+      - series: 'up{cluster="f",instance="m1",job="dfs-mount"}'
+        values: 1x60
+    alert_rule_test:
+      - {alertname: DfsNoLeader, eval_time: 9m, exp_alerts: []}
+      # The alert keeps firing at the moment when the last namenode of cluster c stops.
+      - alertname: DfsNoLeader
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: {cluster: "c", severity: "critical"}
+            exp_annotations:
+              summary: "Cluster c has no leader and serves no requests."
+              runbook_url: docs/operations.md#dfsnoleader
+          - exp_labels: {cluster: "d", severity: "critical"}
+            exp_annotations:
+              summary: "Cluster d has no leader and serves no requests."
+              runbook_url: docs/operations.md#dfsnoleader
