@@ -223,6 +223,10 @@ impl LogStore {
         self.me
     }
 
+    pub fn db(&self) -> Arc<LogDb> {
+        self.log.clone()
+    }
+
     pub fn disk(&self) -> Disk {
         self.disk.clone()
     }

@@ -131,6 +131,7 @@ impl RaftStatus {
 pub struct Consensus {
     pub exports: Arc<Exports>,
     pub(super) raft: Raft,
+    pub(super) log_db: Arc<LogDb>,
     pub(super) batcher: Batcher,
     barrier: Barrier,
     lease: Lease,
@@ -165,7 +166,7 @@ impl Consensus {
         let log = LogStore::open(config.node, log, fail.clone())?;
         let clock = Clock::default();
         let snapshots = Snapshots::open(data_dir)?;
-        let disk = log.disk();
+        let (disk, log_db) = (log.disk(), log.db());
         let machine =
             StateMachine::new(state.clone(), &log, snapshots, clock.clone(), events, cache_registry, fail.clone())?;
         let machine = machine.charging(dfs_rpc::memory::Simulated::of(&config.network).command_cost);
@@ -216,6 +217,7 @@ impl Consensus {
         });
         let consensus = Consensus {
             exports,
+            log_db,
             lease: lease.clone(),
             batcher,
             barrier: Barrier::start(raft.clone()),

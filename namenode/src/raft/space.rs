@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::network::{RaftReply, RaftRequest};
-use super::node::Consensus;
+use super::node::{Consensus, RaftStatus};
+use crate::store::log::LogDb;
 
 /// A member that takes longer counts as absent.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(1);
@@ -55,11 +56,50 @@ impl Consensus {
     pub fn pause_replication(&self, members: BTreeSet<u64>) -> BTreeSet<u64> {
         self.presences.set_paused(members)
     }
+
+    /// The database of the Raft log, for its compactions.
+    pub fn log_db(&self) -> &LogDb {
+        &self.log_db
+    }
+
+    /// Starts a Raft snapshot, even if no entry has been applied since the last one. It flushes the state, and releases
+    /// the table files that only the last snapshot still links.
+    pub async fn renew_snapshot(&self) {
+        // This fails only if Raft has stopped, which stops the namenode.
+        let _ = self.raft.trigger().snapshot().await;
+    }
+
+    /// Purges the entries that the Raft snapshot covers and that every running member has.
+    pub async fn purge_unneeded_log(&self) {
+        let floor = |node| self.presences.said(node).map(|said| said.floor.map_or(0, |floor| floor.index));
+        let index = purge_limit(&self.raft_status(), floor);
+        let purged = self.raft.metrics().borrow().purged.map_or(0, |purged| purged.index);
+        if index > purged {
+            let _ = self.raft.trigger().purge_log(index).await;
+        }
+    }
+}
+
+/// The last entry that a namenode may purge during a shortage. `floor` gives the last entry that a running member has
+/// stored. A member that lacked a purged entry would need a Raft snapshot, and its disk may be just as full. A follower
+/// keeps those entries too, because it may become the leader.
+fn purge_limit(raft_status: &RaftStatus, floor: impl Fn(u64) -> Option<u64>) -> u64 {
+    let others = raft_status.members.keys().copied().filter(|node| *node != raft_status.node);
+    others.filter_map(floor).fold(raft_status.snapshot_index, u64::min)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_shortage_purges_no_entry_that_a_running_member_lacks() {
+        let members = (1..=3).map(|node| (node, Default::default())).collect();
+        let raft_status = RaftStatus { node: 1, snapshot_index: 100, members, ..RaftStatus::default() };
+        assert_eq!(purge_limit(&raft_status, |_| Some(120)), 100);
+        assert_eq!(purge_limit(&raft_status, |node| Some(if node == 3 { 40 } else { 120 })), 40);
+        assert_eq!(purge_limit(&raft_status, |node| (node != 3).then_some(120)), 100, "3 is stopped");
+    }
 
     #[test]
     fn only_voters_that_answer_and_have_space_form_the_majority() {

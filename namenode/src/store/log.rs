@@ -3,17 +3,23 @@
 //! Everything is in one column family, so that one synced write covers entries, vote and purge mark.
 
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use rocksdb::{DB, Direction, IteratorMode, ReadOptions, WriteBatch, WriteOptions};
+use rocksdb::properties::{CUR_SIZE_ALL_MEM_TABLES, NUM_RUNNING_COMPACTIONS};
+use rocksdb::{DB, Direction, IteratorMode, Range, ReadOptions, WriteBatch, WriteOptions};
 
 use super::padding::Padding;
-use super::{StoreError, db, options, wal};
+use super::{StoreError, compaction, db, options_applied, options_in, wal};
 
 /// Entry keys: this byte, then the index, big-endian, so that keys sort as indexes do.
 const ENTRY: u8 = b'e';
 /// Ends the range of entry keys.
 const ENTRIES_END: [u8; 1] = [ENTRY + 1];
+
+const WRITE_BUFFER_BYTES: usize = 64 << 20;
+/// Fewer purged bytes are not worth a compaction.
+const PURGED_BYTES_MIN: u64 = 1 << 20;
 
 /// A mark beside the entries.
 #[derive(Clone, Copy, Debug)]
@@ -60,16 +66,20 @@ pub struct LogDb {
     db: DB,
     /// Locked during each write.
     padding: Mutex<Padding>,
+    /// Automatic compactions are off.
+    is_stepwise: AtomicBool,
 }
 
 impl LogDb {
     /// The caller holds the lock of the data folder.
     pub fn open(path: &Path) -> Result<LogDb, StoreError> {
         wal::trim_torn_tail(path)?;
-        let mut options = options();
-        options.set_write_buffer_size(64 << 20);
+        let is_stepwise = compaction::opens_stepwise(path);
+        let mut options = options_in(path);
+        options.set_write_buffer_size(WRITE_BUFFER_BYTES);
+        options.set_disable_auto_compactions(is_stepwise);
         let db = DB::open(&options, path).map_err(db("cannot open the Raft log"))?;
-        Ok(LogDb { db, padding: Mutex::new(Padding::new(path)) })
+        Ok(LogDb { db, padding: Mutex::new(Padding::new(path)), is_stepwise: is_stepwise.into() })
     }
 
     /// Applies the changes in order and atomically. They are synced when this returns, because `wal` relies on there
@@ -126,6 +136,54 @@ impl LogDb {
         let Some(row) = self.db.iterator_opt(IteratorMode::End, read).next() else { return Ok(None) };
         let (key, value) = row.map_err(db("cannot read the Raft log"))?;
         Ok(Some((index_of(&key)?, value.into_vec())))
+    }
+
+    pub(super) fn is_stepwise(&self) -> bool {
+        self.is_stepwise.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn set_stepwise(&self, is_stepwise: bool) -> Result<(), StoreError> {
+        if self.is_stepwise() != is_stepwise {
+            options_applied(self.db.set_options(&[("disable_auto_compactions", &is_stepwise.to_string())]))?;
+            self.is_stepwise.store(is_stepwise, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    pub(super) fn table_bytes(&self) -> u64 {
+        compaction::table_bytes(self.db.path())
+    }
+
+    /// Frees the space of purged entries, if they are at least half of the table files, and if the flush and the
+    /// compaction fit their budgets. Returns whether the files have shrunk.
+    pub(super) fn drop_purged(&self, flush_budget: u64, budget: u64) -> Result<bool, StoreError> {
+        let first = self.entries(0, u64::MAX, 0)?.first().map_or(u64::MAX, |(index, _)| *index);
+        let (start, first) = (entry_key(0), entry_key(first));
+        let size = |from: &[u8], to: &[u8]| self.db.get_approximate_sizes(&[Range::new(from, to)])[0];
+        let property = |name| {
+            let value = self.db.property_int_value(name).map_err(db("cannot read a property of the Raft log"));
+            value.map(Option::unwrap_or_default)
+        };
+        if size(&start, &first) < size(&first, &ENTRIES_END).max(PURGED_BYTES_MIN)
+            || compaction::flush_bytes(property(CUR_SIZE_ALL_MEM_TABLES)?, WRITE_BUFFER_BYTES) > flush_budget
+            || property(NUM_RUNNING_COMPACTIONS)? > 0
+        {
+            return Ok(false);
+        }
+        // The kept entries can exist twice while they move from one level to the next.
+        let fits = || 2 * size(&first, &ENTRIES_END) <= budget;
+        if !fits() {
+            return Ok(false);
+        }
+        let before = self.table_bytes();
+        self.padding.lock().is_suspended = true;
+        let flushed = self.db.flush();
+        if flushed.is_ok() && fits() {
+            self.db.compact_range(None::<&[u8]>, None::<&[u8]>);
+        }
+        self.padding.lock().is_suspended = false;
+        flushed.map_err(db("cannot flush the Raft log"))?;
+        Ok(self.table_bytes() < before)
     }
 }
 

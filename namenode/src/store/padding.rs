@@ -20,17 +20,19 @@ pub struct Padding {
     /// The WAL ends in at most this many zeros.
     left: usize,
     streak: u32,
+    /// Another thread may make RocksDB begin a new file, so zeros could end up unsynced in an older one.
+    pub is_suspended: bool,
 }
 
 impl Padding {
     pub fn new(dir: &Path) -> Padding {
-        Padding { dir: dir.to_owned(), left: 0, streak: 0 }
+        Padding { dir: dir.to_owned(), left: 0, streak: 0, is_suspended: false }
     }
 
     /// To be called before each batch is written, while no other thread writes to the database.
     pub fn prepare(&mut self, batch_bytes: usize) -> Result<(), StoreError> {
         self.streak = if batch_bytes <= PAGE { self.streak.saturating_add(1) } else { 0 };
-        if self.left == 0 && self.streak > STREAK {
+        if self.left == 0 && self.streak > STREAK && !self.is_suspended {
             append_zeros(&self.dir).map_err(super::io(&self.dir))?;
             self.left = BYTES;
         }

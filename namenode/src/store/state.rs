@@ -13,6 +13,7 @@ mod feed;
 mod generations;
 mod latest;
 mod statistics;
+mod steps;
 mod tables;
 
 use std::collections::BTreeSet;
@@ -34,7 +35,7 @@ use rocksdb::{
 use super::files::{Folder, clone_database, remove_dir, sync_dir, write_durably};
 use super::hash::StateHash;
 use super::tuning::{Resources, Tuning};
-use super::{StoreError, Visit, db, io, options};
+use super::{StoreError, Visit, compaction, db, io, options, options_in};
 use feed::Feed;
 pub use feed::Roster;
 use generations::{live_number, numbers, path_of, set_live, unused_number};
@@ -73,6 +74,8 @@ struct Generation {
     db: Db,
     /// The newest rules are in force.
     is_finalized: AtomicBool,
+    /// The tables have the options for stepwise compactions.
+    is_stepwise: AtomicBool,
     /// The current state hash, and the hashes at the last checked entries.
     hashes: Mutex<Hashes>,
     feed: Feed,
@@ -88,14 +91,18 @@ struct Hashes {
 
 impl Generation {
     fn open(path: &Path, resources: &Resources) -> Result<Generation, StoreError> {
-        let mut options = options();
+        let mut options = options_in(path);
         // Writes are not synced, so a power cut can leave any part of the last ones. Recovery stops before the first
         // incomplete write, and the Raft log is replayed from there.
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         options.set_max_background_jobs(resources.background_jobs());
         options.set_db_write_buffer_size(WRITE_BUFFERS_BYTES);
         options.set_max_total_wal_size(WAL_BYTES_MAX);
-        let (table_options, replica_lists) = (tables::options(resources)?, tables::replica_lists(resources)?);
+        let is_stepwise = compaction::opens_stepwise(path);
+        let mut table_options = tables::options(resources)?;
+        let mut replica_lists = tables::replica_lists(resources)?;
+        table_options.set_disable_auto_compactions(is_stepwise);
+        replica_lists.set_disable_auto_compactions(is_stepwise);
         let options_of = |name: &str| if name == Table::NodeChunks.name() { &replica_lists } else { &table_options };
         let required = || Table::ALL.into_iter().map(Table::name);
         let open = |path: &Path| {
@@ -111,6 +118,7 @@ impl Generation {
         }
         let generation = Generation::new(open(path)?, path);
         creation::create_tables(&generation, required().map(|name| (name, options_of(name))))?;
+        generation.set_stepwise(is_stepwise)?;
         generation.check_version()?;
         let hashes = generation.read_hashes()?;
         *generation.hashes.lock() = hashes;
@@ -129,7 +137,8 @@ impl Generation {
 
     fn new(db: Db, path: &Path) -> Generation {
         let (hashes, folder) = (Mutex::default(), Folder::new(path.to_owned()));
-        Generation { db, is_finalized: AtomicBool::new(false), hashes, feed: Feed::default(), folder }
+        let (is_finalized, is_stepwise) = Default::default();
+        Generation { db, is_finalized, is_stepwise, hashes, feed: Feed::default(), folder }
     }
 
     /// `None` for a table that a read-only checkpoint has not opened.

@@ -1,7 +1,9 @@
 //! RocksDB's options for the tables of the state.
 
+use dfs_meta::Table;
 use rocksdb::{DBCompressionType, Options};
 
+use crate::store::compaction::STEP_BYTES;
 use crate::store::tuning::Resources;
 use crate::store::{StoreError, db};
 
@@ -18,6 +20,30 @@ const DELETED_RATIO: f64 = 0.25;
 
 /// The least size of the first level of the replica lists. A table that is smaller has only one level.
 const REPLICA_LISTS_LEVEL_BYTES: u64 = 64 << 20;
+
+/// RocksDB's defaults, which a table gets back after stepwise compactions.
+const FILE_BYTES: u64 = 64 << 20;
+const COMPACTION_BYTES_MAX: u64 = 25 * FILE_BYTES;
+const LEVEL_BYTES: u64 = 256 << 20;
+
+/// The size of one table's memtable.
+pub const WRITE_BUFFER_BYTES: usize = 32 << 20;
+
+/// The options that differ between automatic and stepwise compactions.
+pub fn compaction_options(table: Table, is_stepwise: bool) -> [(&'static str, String); 4] {
+    let (file_bytes, compaction_bytes, level_bytes) = match (is_stepwise, table) {
+        // With a first level of one byte, RocksDB merges flushed files into level 1 and not into a level full of rows.
+        (true, _) => (STEP_BYTES, STEP_BYTES, 1),
+        (false, Table::NodeChunks) => (FILE_BYTES, COMPACTION_BYTES_MAX, REPLICA_LISTS_LEVEL_BYTES),
+        (false, _) => (FILE_BYTES, COMPACTION_BYTES_MAX, LEVEL_BYTES),
+    };
+    [
+        ("disable_auto_compactions", is_stepwise.to_string()),
+        ("target_file_size_base", file_bytes.to_string()),
+        ("max_compaction_bytes", compaction_bytes.to_string()),
+        ("max_bytes_for_level_base", level_bytes.to_string()),
+    ]
+}
 
 /// For every table but the replica lists.
 pub fn options(resources: &Resources) -> Result<Options, StoreError> {
@@ -41,7 +67,7 @@ fn common(resources: &Resources) -> Result<Options, StoreError> {
     let mut table = table.map_err(db("cannot configure the metadata store"))?;
     table.set_block_based_table_factory(&resources.block_options());
     table.set_compression_type(DBCompressionType::Lz4);
-    table.set_write_buffer_size(32 << 20);
+    table.set_write_buffer_size(WRITE_BUFFER_BYTES);
     // Most rows that are looked up before a write are new. The filter has ten bits for each row of a full memtable.
     table.set_memtable_whole_key_filtering(true);
     table.set_memtable_prefix_bloom_ratio(0.01);

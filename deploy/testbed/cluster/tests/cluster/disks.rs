@@ -106,6 +106,34 @@ fn a_namenode_whose_disk_is_full_says_so_and_makes_nothing_new_until_it_has_spac
 }
 
 #[test]
+fn removing_files_ends_a_namenodes_shortage_of_space() {
+    const FILES: u64 = 2500;
+    let bed = Bed::start(1, 3, &["--fs", "xfs:1200M"]);
+    let disk = || Ok::<_, anyhow::Error>(bed.cluster.status()?["namenode_disks"][0].clone());
+    let path = |number: u64| bed.mount().join(format!("file{number}"));
+    // The attributes take 156 MiB in the state, and as much in the Raft log.
+    let mut noise = blake3::Hasher::new().finalize_xof();
+    let mut value = vec![0; 64 << 10];
+    for number in 0..FILES {
+        noise.fill(&mut value);
+        File::create(path(number)).unwrap();
+        rustix::fs::setxattr(path(number), "user.noise", &value, rustix::fs::XattrFlags::empty()).unwrap();
+    }
+    File::open(bed.mount()).unwrap().sync_all().unwrap();
+    let before = disk().unwrap();
+    let fill = File::create(Path::new(before["path"].as_str().unwrap()).join("fill")).unwrap();
+    let bytes = before["free_bytes"].as_u64().unwrap() - (170 << 20);
+    rustix::fs::fallocate(&fill, rustix::fs::FallocateFlags::empty(), 0, bytes).unwrap();
+
+    (0..FILES).for_each(|number| fs::remove_file(path(number)).unwrap());
+    let has_space = || Ok(disk()?["full"] == false);
+    poll_until(DEADLINE, "the namenode has space", has_space).unwrap();
+    wait_for_health(&bed, "HEALTH_OK");
+    bed.cluster.run(["mkdir", "/dir"]).unwrap();
+    assert!(disk().unwrap()["free_bytes"].as_u64().unwrap() > 192 << 20);
+}
+
+#[test]
 fn the_metadata_grows_while_a_majority_of_the_namenodes_has_space() {
     let bed = Bed::start(3, 3, &["--fs", "xfs:400M"]);
     bed.cluster.run(["mkdir", "/old"]).unwrap();
