@@ -26,6 +26,8 @@ const UPGRADE_CODE: &[&str] = &[
     "namenode/src/synthetic/files.rs",
     "namenode/src/workers/leader_term.rs",
     "proto/rpc/src/endpoint.rs",
+    "proto/rpc/src/fuzz.rs",
+    "proto/rpc/src/runs.rs",
     "proto/rpc/src/stream.rs",
     "proto/rpc/src/tls.rs",
     "proto/src/identity.rs",

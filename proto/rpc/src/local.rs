@@ -11,7 +11,6 @@ use std::os::unix::net;
 
 use dfs_proto::codec;
 use dfs_proto::limits::CONTROL_FRAME_MAX;
-use dfs_proto::release::Release;
 use rustix::net::sockopt::{set_socket_send_buffer_size, set_socket_send_buffer_size_force};
 use rustix::net::{
     AddressFamily, RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, ReturnFlags, SendAncillaryBuffer,
@@ -132,15 +131,12 @@ impl LocalStream {
     /// Converts this into a stream like those of a connection. The stream keeps `connection` alive and fails when that
     /// ends, which detects a silent peer.
     pub fn into_halves_beside(self, connection: &Connection) -> (SendStream, RecvStream) {
-        self.into_socket_halves(connection).into_stream(Release::Current, None)
-    }
-
-    pub(crate) fn into_socket_halves(self, connection: &Connection) -> Halves {
         // A process that may not exceed the system's limit gets that limit. A smaller buffer is only slower.
         if set_socket_send_buffer_size_force(&self.write, SOCKET_BUFFER).is_err() {
             _ = set_socket_send_buffer_size(&self.write, SOCKET_BUFFER);
         }
         Halves::socket(runs::halves((self.read, self.write), Some(connection.clone())))
+            .into_stream(connection.release(), None)
     }
 
     /// Receives the byte that carries a file. Do not call it for an untrusted peer on a shared thread: a file system that

@@ -60,7 +60,7 @@ impl Connection {
         }
         let late = || RpcError::Timeout(ENTER_DEADLINE.as_millis());
         match tokio::time::timeout(ENTER_DEADLINE, self.enter_stream()).await.unwrap_or_else(|_| Err(late())) {
-            Ok(stream) => Some(stream.into_socket_halves(self).into_stream(self.release(), None)),
+            Ok(stream) => Some(stream.into_halves_beside(self)),
             Err(error) => {
                 debug!(peer = %self.peer(), %error, "cannot connect through the local socket");
                 *self.same_host.shut_until.lock() = Some(now + SHUT);
