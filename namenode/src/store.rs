@@ -107,9 +107,6 @@ fn io(path: &std::path::Path) -> impl Fn(std::io::Error) -> StoreError + '_ {
 /// tear an appended record, and that looks like damage to a record whose write-ahead log has already been deleted.
 const REPLACE_MANIFEST: &str = "max_manifest_file_size=1;max_manifest_space_amp_pct=0;manifest_preallocation_size=0";
 
-/// The type that `statfs` reports for Btrfs.
-const BTRFS: u32 = 0x9123_683e;
-
 /// The settings that both databases share. With paranoid checks, a read error counts as damage. A damaged node stops
 /// and is rebuilt from its peers; it must never repair itself and then lead.
 fn options() -> rocksdb::Options {
@@ -125,18 +122,6 @@ fn options() -> rocksdb::Options {
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(8 << 20);
     options
-}
-
-/// The options for the database in `dir`, which need not exist yet.
-fn options_in(dir: &std::path::Path) -> rocksdb::Options {
-    let file_system = dir.ancestors().find_map(|dir| rustix::fs::statfs(dir).ok());
-    options_on(file_system.map_or(0, |file_system| file_system.f_type as u32))
-}
-
-/// Btrfs keeps a preallocated extent until all of it is unused, so a small table file could occupy 70 MiB there.
-fn options_on(file_system_type: u32) -> rocksdb::Options {
-    let preallocates = format!("allow_fallocate={}", file_system_type != BTRFS);
-    options().get_options_from_string(preallocates).expect("RocksDB has this option")
 }
 
 /// Checks the result of changing the options of an open database. RocksDB applies them before it saves them in a file
@@ -175,19 +160,6 @@ mod tests {
         assert!(!is_damage(), "in use");
         drop(newer);
         assert!(!is_damage(), "an unknown table");
-    }
-
-    #[test]
-    fn only_btrfs_gets_no_preallocation() {
-        const XFS: u32 = 0x5846_5342;
-        for (file_system, expected) in [(BTRFS, "allow_fallocate=false"), (XFS, "allow_fallocate=true")] {
-            let dir = tempfile::tempdir().unwrap();
-            drop(rocksdb::DB::open(&options_on(file_system), dir.path()).unwrap());
-            let mut files = fs::read_dir(dir.path()).unwrap().map(Result::unwrap);
-            let saved = files.find(|file| file.file_name().as_encoded_bytes().starts_with(b"OPTIONS-")).unwrap();
-            let saved = fs::read_to_string(saved.path()).unwrap();
-            assert!(saved.contains(expected) && saved.contains("max_manifest_file_size=1\n"), "{saved}");
-        }
     }
 
     fn manifest_in_use(dir: &Path) -> PathBuf {

@@ -10,7 +10,7 @@ use rocksdb::properties::{CUR_SIZE_ALL_MEM_TABLES, NUM_RUNNING_COMPACTIONS};
 use rocksdb::{DB, Direction, IteratorMode, Range, ReadOptions, WriteBatch, WriteOptions};
 
 use super::padding::Padding;
-use super::{StoreError, compaction, db, options_applied, options_in, wal};
+use super::{StoreError, compaction, db, options, options_applied, wal};
 
 /// Entry keys: this byte, then the index, big-endian, so that keys sort as indexes do.
 const ENTRY: u8 = b'e';
@@ -75,7 +75,7 @@ impl LogDb {
     pub fn open(path: &Path) -> Result<LogDb, StoreError> {
         wal::trim_torn_tail(path)?;
         let is_stepwise = compaction::opens_stepwise(path);
-        let mut options = options_in(path);
+        let mut options = options();
         options.set_write_buffer_size(WRITE_BUFFER_BYTES);
         options.set_disable_auto_compactions(is_stepwise);
         let db = DB::open(&options, path).map_err(db("cannot open the Raft log"))?;

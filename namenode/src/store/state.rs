@@ -35,7 +35,7 @@ use rocksdb::{
 use super::files::{Folder, clone_database, remove_dir, sync_dir, write_durably};
 use super::hash::StateHash;
 use super::tuning::{Resources, Tuning};
-use super::{StoreError, Visit, compaction, db, io, options, options_in};
+use super::{StoreError, Visit, compaction, db, io, options};
 use feed::Feed;
 pub use feed::Roster;
 use generations::{live_number, numbers, path_of, set_live, unused_number};
@@ -91,7 +91,7 @@ struct Hashes {
 
 impl Generation {
     fn open(path: &Path, resources: &Resources) -> Result<Generation, StoreError> {
-        let mut options = options_in(path);
+        let mut options = options();
         // Writes are not synced, so a power cut can leave any part of the last ones. Recovery stops before the first
         // incomplete write, and the Raft log is replayed from there.
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
