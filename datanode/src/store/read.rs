@@ -10,7 +10,7 @@ use dfs_rpc::virtual_time::Cost;
 use super::chunk_file::{BATCH_BYTES, Batch, ChunkFile, Stamp};
 use super::error::StoreError;
 use super::format::State;
-use super::watch::Watch;
+use super::watch::Watchdog;
 use super::{Replica, Store};
 
 /// A request counts as cached if this many of its short ranges are.
@@ -21,7 +21,7 @@ const PROBES: usize = 4;
 pub struct Reader {
     chunk: ChunkId,
     /// Of the replica's volume. The volume itself would keep its directory locked for as long as the reader exists.
-    watch: Arc<Watch>,
+    watch: Arc<Watchdog>,
     file: ChunkFile,
     /// The replica's state when the reader was opened.
     pub replica: Replica,

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 
 use super::volume::Volume;
-use super::watch::Watch;
+use super::watch::Watchdog;
 use super::{Store, StoreError};
 
 /// The `trash/` directory of one volume. It is listed before the first purge, and then tracked in memory.
@@ -45,7 +45,7 @@ impl Trash {
     }
 
     /// Removes the oldest file if it was deleted at `before_s` or earlier, and returns the bytes freed.
-    pub fn purge_oldest(&self, before_s: u64, watch: &Watch) -> io::Result<Option<u64>> {
+    pub fn purge_oldest(&self, before_s: u64, watch: &Watchdog) -> io::Result<Option<u64>> {
         let mut listed = self.listed.lock();
         if !*listed {
             self.list()?;

@@ -21,7 +21,7 @@ use super::bulk::Bulk;
 use super::error::StoreError;
 use super::index::{self, Index};
 use super::trash::Trash;
-use super::watch::Watch;
+use super::watch::Watchdog;
 use space::Space;
 
 /// The number of directories under `chunks/`. It keeps each one small enough for any file system.
@@ -65,7 +65,7 @@ pub struct Volume {
     /// See `file_system_of`.
     pub file_system: Option<String>,
     space: Space,
-    pub watch: Arc<Watch>,
+    pub watch: Arc<Watchdog>,
     pub trash: Trash,
     pub index: Index,
 }

@@ -32,7 +32,7 @@ pub const HUNG_S: u64 = 120;
 
 /// The operations in progress on one volume.
 #[derive(Default)]
-pub struct Watch {
+pub struct Watchdog {
     state: Mutex<State>,
     /// While a test holds this lock, every operation on the volume hangs.
     #[cfg(test)]
@@ -57,11 +57,11 @@ struct Start {
 /// An operation that is in progress until this is dropped.
 #[must_use]
 pub struct Pending<'a> {
-    watch: &'a Watch,
+    watch: &'a Watchdog,
     start: Start,
 }
 
-impl Watch {
+impl Watchdog {
     /// Watches one short operation, such as a write, a sync or the removal of a file.
     pub fn begin(&self) -> Pending<'_> {
         let pending = self.enter(&mut self.state.lock(), false);
