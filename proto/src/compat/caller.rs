@@ -33,6 +33,20 @@ impl crate::Caller {
         author.into_iter().flatten().chain(self.groups.iter().copied()).chain(writers).collect()
     }
 
+    /// The inverse of [`Self::encoded_groups`].
+    pub(crate) fn with_encoded_groups(uid: u32, gid: u32, encoded: &[u32]) -> Self {
+        let (author, rest) = match encoded {
+            [high, low, rest @ ..] if [high >> 16, low >> 16] == AUTHOR_TAGS => {
+                (Some((high << 16) | (low & 0xffff)), rest)
+            }
+            all => (None, all),
+        };
+        let mut lists = rest.splitn(2, |id| *id == NO_ID);
+        let groups = lists.next().unwrap_or_default().to_vec();
+        let writers = lists.next().map(|list| list.iter().map(|uid| (*uid != NO_ID).then_some(*uid)).collect());
+        Self { uid, gid, groups, author, writers }
+    }
+
     fn encoded(&self) -> Caller<'_> {
         Caller { uid: self.uid, gid: self.gid, groups: self.encoded_groups() }
     }
@@ -47,16 +61,7 @@ impl Serialize for crate::Caller {
 impl<'de> Deserialize<'de> for crate::Caller {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let Caller { uid, gid, groups } = Caller::deserialize(deserializer)?;
-        let (author, rest) = match &groups[..] {
-            [high, low, rest @ ..] if [high >> 16, low >> 16] == AUTHOR_TAGS => {
-                (Some((high << 16) | (low & 0xffff)), rest)
-            }
-            all => (None, all),
-        };
-        let mut lists = rest.splitn(2, |id| *id == NO_ID);
-        let groups = lists.next().unwrap_or_default().to_vec();
-        let writers = lists.next().map(|list| list.iter().map(|uid| (*uid != NO_ID).then_some(*uid)).collect());
-        Ok(Self { uid, gid, groups, author, writers })
+        Ok(Self::with_encoded_groups(uid, gid, &groups))
     }
 }
 

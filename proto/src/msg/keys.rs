@@ -78,11 +78,12 @@ impl Users {
         match self {
             Users::Any => Cow::Borrowed(caller),
             Users::RootSquash if caller.uid == 0 => Cow::Owned(Caller::new(NOBODY, NOBODY, Vec::new())),
-            Users::RootSquash if caller.in_group(0) => Cow::Owned(Caller {
-                gid: if caller.gid == 0 { NOBODY } else { caller.gid },
-                groups: caller.groups.iter().copied().filter(|group| *group != 0).collect(),
-                ..caller.clone()
-            }),
+            Users::RootSquash if caller.in_group(0) => {
+                // `in_group` tests the encoded groups, in which a writer with the ID 0 also counts.
+                let groups: Vec<u32> = caller.encoded_groups().iter().copied().filter(|group| *group != 0).collect();
+                let gid = if caller.gid == 0 { NOBODY } else { caller.gid };
+                Cow::Owned(Caller::with_encoded_groups(caller.uid, gid, &groups))
+            }
             Users::RootSquash => Cow::Borrowed(caller),
             Users::Only { uid, gid } => Cow::Owned(Caller::new(uid, gid, Vec::new())),
         }
@@ -198,6 +199,13 @@ mod tests {
             assert_eq!(*users.map(&given), expected);
             assert_eq!(*users.map(&expected), expected);
         }
+    }
+
+    #[test]
+    fn a_squashed_caller_cannot_join_group_0_through_its_writers() {
+        let claimed = Caller { writers: Some(vec![Some(0), Some(7)]), ..caller(5, 6, &[4]) };
+        let mapped = Users::RootSquash.map(&claimed);
+        assert!(!mapped.in_group(0) && mapped.in_group(4));
     }
 
     #[test]
