@@ -38,7 +38,8 @@ pub struct Source {
     pub needed: u8,
     /// Replacing a member of a stripe means encoding the stripe again, which only freed space justifies.
     pub in_stripe: bool,
-    /// Pre-images refer to it. Defragmentation would move a file's extents away from the pre-images that share their bytes.
+    /// Pre-images refer to it. Finding them can take a scan, which only freed space justifies. Defragmentation would also
+    /// move a file's extents away from the pre-images that share their bytes.
     pub has_pre_images: bool,
 }
 
@@ -63,7 +64,7 @@ impl Source {
     pub(super) fn suits(&self, purpose: Purpose) -> bool {
         match purpose {
             Purpose::Reclaim => purpose.selects(&self.row),
-            Purpose::Merge => purpose.selects(&self.row) && !self.in_stripe,
+            Purpose::Merge => purpose.selects(&self.row) && !self.in_stripe && !self.has_pre_images,
             Purpose::Defragment => !self.in_stripe && !self.has_pre_images,
         }
     }
