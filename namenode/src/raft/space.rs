@@ -71,12 +71,23 @@ impl Consensus {
 
     /// Purges the entries that the Raft snapshot covers and that every running member has.
     pub async fn purge_unneeded_log(&self) {
-        let floor = |node| self.presences.said(node).map(|said| said.floor.map_or(0, |floor| floor.index));
-        let index = purge_limit(&self.raft_status(), floor);
+        let index = purge_limit(&self.raft_status(), |node| self.floor_of(node));
         let purged = self.raft.metrics().borrow().purged.map_or(0, |purged| purged.index);
         if index > purged {
             let _ = self.raft.trigger().purge_log(index).await;
         }
+    }
+
+    /// Whether a running member lacks entries that Raft would purge after a new snapshot.
+    pub fn has_lagging_member(&self) -> bool {
+        let status = self.raft_status();
+        let purged = status.applied_index.saturating_sub(self.raft.config().max_in_snapshot_log_to_keep);
+        purge_limit(&RaftStatus { snapshot_index: purged, ..status }, |node| self.floor_of(node)) < purged
+    }
+
+    /// The last entry that a member has stored, or `None` if it is not running.
+    fn floor_of(&self, node: u64) -> Option<u64> {
+        self.presences.said(node).map(|said| said.floor.map_or(0, |floor| floor.index))
     }
 }
 

@@ -50,11 +50,11 @@ pub fn step(state: &StateStore, log: &LogDb, space: DiskSpace, is_short: bool) -
         return Ok((Progress::Idle, 0));
     }
     // A step must leave space for the next Raft snapshot, which frees its input. Outside a shortage the metadata still
-    // grows, so the step must also leave the headroom.
+    // grows, so the step must also leave the headroom, and it must not begin a shortage itself.
     let kept = state.flush_bytes()? + space.margin();
-    let budget = space.free.saturating_sub(if is_short { kept } else { kept.max(space.headroom()) });
     let plans = state.plan_compactions()?;
     let needed = plans.iter().map(|(_, plan)| plan.newest_bytes).max().unwrap_or(0) + kept + space.margin();
+    let budget = space.free.saturating_sub(if is_short { kept } else { needed.max(space.headroom()) });
     let progress = match log.drop_purged(space.free.saturating_sub(space.margin()), budget)? {
         true => Progress::Compacted,
         false => compact_state(state, &plans, budget, is_short)?,

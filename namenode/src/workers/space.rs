@@ -80,7 +80,7 @@ async fn reclaim(namenode: &Arc<Namenode>, shutdown: &CancellationToken) {
         let raft_status = consensus.raft_status();
         let has_changes = has_stale_files || raft_status.applied_index > raft_status.snapshot_index;
         let is_due = reserve.is_short() && has_changes && Instant::now() >= next_snapshot;
-        let may_unblock = progress == Progress::Blocked && has_stale_files;
+        let may_unblock = progress == Progress::Blocked && has_stale_files && !consensus.has_lagging_member();
         if snapshot_fits && raft_status.applied_index > 0 && (is_due || may_unblock) {
             consensus.renew_snapshot().await;
             has_stale_files = false;
