@@ -251,7 +251,11 @@ async fn supervise(node: &Arc<Node>, order: Order) {
         }
         node.orders.done(key);
     };
-    if !matches!(kind, Kind::EndAppends | Kind::Scrub) && node.store.would_stall(chunk) {
+    // Nobody repeats the verification of a suspect replica. A stall ends when the disk answers or its volume fails.
+    while kind == Kind::Verify && node.store.would_stall(chunk) {
+        tokio::time::sleep(ROUND).await;
+    }
+    if !matches!(kind, Kind::EndAppends | Kind::Scrub | Kind::Verify) && node.store.would_stall(chunk) {
         return give_up();
     }
     let (owner, began) = (node.clone(), Instant::now());

@@ -135,8 +135,16 @@ async fn fail_hung_volumes(store: &Arc<Store>) -> anyhow::Error {
 
 /// Returns when hanging disks have blocked all threads, or a thread that holds the register, which heartbeats need.
 async fn find_blocked_store(store: &Arc<Store>) -> anyhow::Error {
-    while tokio::time::timeout(Duration::from_secs(HUNG_S), store.blocking(Store::await_register)).await.is_ok() {
-        tokio::time::sleep(THREAD_CHECK_INTERVAL).await;
+    'probes: loop {
+        let mut probe = std::pin::pin!(store.blocking(Store::await_register));
+        // Rounds are counted, so that a process that was paused does not blame its disks.
+        for _ in 0..HUNG_S {
+            if tokio::time::timeout(ROUND, &mut probe).await.is_ok() {
+                tokio::time::sleep(THREAD_CHECK_INTERVAL).await;
+                continue 'probes;
+            }
+        }
+        break;
     }
     anyhow::anyhow!("a disk has blocked the whole datanode for {HUNG_S} s; check the disks, then restart the datanode")
 }

@@ -69,10 +69,10 @@ impl Store {
         }
     }
 
-    /// The volumes in use that have a class.
+    /// The volumes in use that have a class. A stall changes no label, because the leader would review all chunks.
     pub fn labels(&self) -> Vec<VolumeLabel> {
         let label = |volume: &Volume| {
-            let (path, writable) = (volume.path().display().to_string(), volume.is_writable());
+            let (path, writable) = (volume.path().display().to_string(), volume.is_in_service());
             Some(VolumeLabel { path, class: self.class_of(volume)?, writable })
         };
         self.volumes().iter().filter(|volume| volume.is_in_use()).filter_map(|volume| label(volume)).collect()

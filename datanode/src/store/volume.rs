@@ -215,7 +215,12 @@ impl Volume {
 
     /// Whether it accepts new chunks.
     pub fn is_writable(&self) -> bool {
-        !self.is_draining() && self.check().is_ok() && !self.watch.is_stalled()
+        self.is_in_service() && !self.watch.is_stalled()
+    }
+
+    /// Whether it accepts new chunks, apart from a stall of its disk.
+    pub fn is_in_service(&self) -> bool {
+        !self.is_draining() && self.check().is_ok()
     }
 
     /// Fails if the volume has failed or is retired. The store calls this before every write and every acknowledgement.

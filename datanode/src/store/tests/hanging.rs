@@ -25,6 +25,9 @@ fn a_stalled_volume_gets_no_new_chunks_is_named_and_keeps_its_replicas() {
     let (volume, digests) = (store.volume_of(&store.get(CHUNK).unwrap()), store.chunks.digests(None));
     let pending = volume.watch.begin();
     wait(&store, &volume, 4);
+    store.label_volume(volume.path(), Some("ssd".parse().unwrap())).unwrap();
+    assert!(matches!(&store.labels()[..], [label] if label.writable));
+    store.label_volume(volume.path(), None).unwrap();
     assert!(store.would_stall(CHUNK) && store.volume_problems().is_empty());
     for chunk in (1..5).map(ChunkId) {
         store.create(chunk, FIRST, SyncPace::Prompt).unwrap();
