@@ -162,7 +162,7 @@ impl Fs {
             Record::Client(..) | Record::Lock(..) => return,
         };
         if let Handle::Broken(Broken { inode, errno, had_lock }) = handle {
-            tracing::warn!(%inode, errno = errno.0, had_lock, "an open file did not survive the crash");
+            tracing::error!(%inode, errno = errno.0, had_lock, "an open file did not survive the crash");
         }
         self.handles.insert_as(id, handle);
     }
