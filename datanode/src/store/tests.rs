@@ -15,7 +15,6 @@ mod start;
 mod volumes;
 
 use std::fs::{self, File, OpenOptions};
-use std::io::IoSliceMut;
 use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -26,7 +25,7 @@ use dfs_proto::limits::{CHUNK_FRAMES_MAX, FRAME_MAX};
 use dfs_proto::{Epoch, FrameHeader, NodeId, PeerIdentity, Role};
 use dfs_rpc::TlsFiles;
 use proptest::prelude::*;
-use rustix::io::{Errno, ReadWriteFlags, preadv2};
+use rustix::io::Errno;
 use tempfile::TempDir;
 
 use super::format::{data_offset, entry_offset};
@@ -152,10 +151,15 @@ fn large_and_small_writes_of_one_chunk_are_read_back_also_after_a_crash() {
     assert!(matches!(verify(&store, CHUNK).unwrap(), Verdict::Whole { .. }));
 }
 
-/// Whether the byte is in the page cache.
+/// Whether the byte is in the page cache. `RWF_NOWAIT` cannot tell: it starts a read, and succeeds if that ends quickly.
 fn is_cached(file: &File, at: u64) -> bool {
-    let mut byte = [0];
-    preadv2(file, &mut [IoSliceMut::new(&mut byte)], at, ReadWriteFlags::NOWAIT) == Ok(1)
+    let disk_reads = || {
+        let counters = fs::read_to_string("/proc/thread-self/io").unwrap();
+        counters.lines().find(|line| line.starts_with("read_bytes:")).unwrap().to_owned()
+    };
+    let before = disk_reads();
+    file.read_exact_at(&mut [0], at).unwrap();
+    disk_reads() == before
 }
 
 /// From the fifth small sync on, the blocks that it writes are already allocated.
