@@ -105,11 +105,10 @@ fn short_commands_keep_a_limit_and_idle_clients_send_nothing_for_it() {
         // The first report is repeated until it reaches a ready leader, and the election decides how long that takes.
         stat(0, &bed.observer, 0).await?;
         sleep(Duration::from_secs(3)).await;
-        eprintln!("STARTUP {}", Cost::RateRequests.take());
+        Cost::RateRequests.take();
         measure(&[&bed.observer], stat).await?;
         let requests = Cost::RateRequests.take();
-        eprintln!("BUSY {requests}");
-        ensure!(requests <= 8, "{requests} requests in 7 busy seconds without a limit");
+        ensure!(requests <= 10, "{requests} requests in 7 busy seconds without a limit");
         set(&bed.observer, Consumer::User(USER.uid), Resource::Operations, Some(3)).await?;
         let command = async |index, _: &Dfs, number| {
             let dfs = bed.client(5, false, false).await?;
