@@ -14,7 +14,10 @@ use dfs_proto::{Caller, ErrorKind, InodeId, Name, SnapshotId};
 use crate::api::dfs::Dfs;
 use crate::api::junctions::Paths;
 use crate::cluster::leader::ATTEMPT;
-use crate::error::{Result, all_pages, expect_reply, unexpected_answer};
+use crate::error::{Result, all_pages, expect_reply, next_cursor, unexpected_answer};
+
+/// Entries of the trash, each with its bin, and the cursor of the next page if there is one.
+pub type TrashPage = (Vec<(InodeId, DirEntry)>, Option<(u64, u64)>);
 
 impl Dfs {
     /// Takes a snapshot of a directory, after all mounts have flushed. It keeps only that tree's data, and appears as
@@ -160,11 +163,15 @@ impl Dfs {
 
     /// The entries of the trash that were removed from the key's subtree, each with its bin.
     pub async fn subtree_trash(&self, caller: &Caller) -> Result<Vec<(InodeId, DirEntry)>> {
-        let page = |after| async move {
-            let reply = self.client.history(caller, HistoryRequest::Trash { after }).await?;
-            expect_reply!(reply, HistoryReply::Trash { list, next } => (list, next), "Trash")
-        };
-        all_pages((0, 0), "Trash", page).await
+        all_pages((0, 0), "Trash", |after| self.subtree_trash_page(caller, after)).await
+    }
+
+    /// One page of [`Dfs::subtree_trash`]. The first cursor is `(0, 0)`.
+    pub async fn subtree_trash_page(&self, caller: &Caller, after: (u64, u64)) -> Result<TrashPage> {
+        match self.client.history(caller, HistoryRequest::Trash { after }).await? {
+            HistoryReply::Trash { list, next } => Ok((list, next_cursor(after, next, "Trash")?)),
+            _ => Err(unexpected_answer("Trash")),
+        }
     }
 
     /// Makes all mounts flush if a side is in the present tree. Returns the number of those that did not.

@@ -2,12 +2,16 @@ mod contents;
 mod directories;
 mod groups;
 mod moved;
+mod needed;
 mod restore;
+mod scan;
 mod span;
 
 use dfs_client::{Dfs, Options};
 use dfs_proto::msg::admin::Trash;
 use dfs_proto::msg::meta::DirEntry;
+use dfs_proto::trash::Removed;
+use dfs_proto::trash::records::Record;
 use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Timestamp, trash};
 use futures::{StreamExt, stream};
 use serde_json::json;
@@ -103,13 +107,7 @@ async fn show(context: &Context) -> Result {
     let dfs = Dfs::connect(&context.config()?, Options::default()).await?;
     let status = cluster_status::ask_leader(&dfs).await?;
     let (wanted, is_short) = (status.trash, status.trash_is_short);
-    let (count, bytes) = context
-        .with_remote(async |remote| {
-            let contents = Contents::load(remote, &[DfsPath::root()]).await?;
-            contents.require_complete()?;
-            Ok((contents.all().count() as u64, contents.all().map(|kept| kept.attr.mapped_bytes).sum::<u64>()))
-        })
-        .await?;
+    let (count, bytes) = context.with_remote(async |remote| totals(remote).await).await?;
     if context.out.json {
         let mut object = setting(wanted);
         object["entries"] = count.into();
@@ -128,6 +126,25 @@ async fn show(context: &Context) -> Result {
     }
     let whose = if users::caller().uid == 0 { "" } else { " that you own" };
     context.out.line(format!("the trash holds {}{whose}, {}", plural(count, "entry"), units::human(bytes)))
+}
+
+/// The number of entries that the caller may see, and the bytes of their data.
+async fn totals(remote: &Remote) -> Result<(u64, u64)> {
+    let contents = Contents::without_entries(remote, &[DfsPath::root()]).await?;
+    contents.require_complete()?;
+    let (mut scan, mut count, mut bytes) = (contents.scan(remote).await?, 0, 0);
+    while let Some(page) = scan.next().await? {
+        for (bin, entry) in page {
+            // The record of a long name is a part of another entry.
+            let is_entry = Removed::parse(&entry.name)
+                .is_some_and(|removed| !matches!(Record::parse(&removed), Some((Record::Name(_), _))));
+            if is_entry && let Some(attr) = remote.attr_of(bin, &entry).await? {
+                count += 1;
+                bytes += attr.mapped_bytes;
+            }
+        }
+    }
+    Ok((count, bytes))
 }
 
 fn setting(wanted: Option<Trash>) -> serde_json::Value {
@@ -288,12 +305,12 @@ async fn empty(context: &Context, remote: &Remote) -> Result {
         return tally.end();
     }
     let trash = DfsPath::root().join(&contents::name(trash::DIRECTORY)?);
-    empty_group(context, remote, &trash, contents::restricted_entries(remote).await?, &mut tally).await?;
+    empty_group(context, remote, &trash, scan::restricted_entries(remote, None).await?, &mut tally).await?;
     for (group, own) in groups::concerned(remote, &[DfsPath::root()]).await? {
         let emptied = async {
             crate::groups::promptly(group, own.dfs.admin().leader()).await?;
             let trash = trash.join(&contents::name(&format!("@{group}"))?);
-            empty_group(context, &own, &trash, groups::reachable_entries(remote, &own).await?, &mut tally).await
+            empty_group(context, &own, &trash, scan::restricted_entries(&own, Some(remote)).await?, &mut tally).await
         };
         let emptied = emptied.await;
         context.out.keep_going(&mut tally, emptied)?;
@@ -305,14 +322,14 @@ async fn empty_group(
     context: &Context,
     remote: &Remote,
     trash: &DfsPath,
-    restricted: Vec<(InodeId, DirEntry)>,
+    restricted: scan::Page,
     tally: &mut Tally,
 ) -> Result {
     // In the order of their removal, because an entry is the caller's only while its former directory exists.
     for (bin, entry) in restricted {
         context.out.keep_going(tally, remote.remove(bin, &entry.name, entry.kind).await)?;
     }
-    for (uid, bin) in contents::bins(remote).await? {
+    for (uid, bin) in scan::bins(remote).await? {
         let path = trash.join(&uid);
         let mut listing = remote.list(bin, false);
         while let Some(page) = listing.next().await? {

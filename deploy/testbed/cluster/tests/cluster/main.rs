@@ -6,6 +6,7 @@ mod bad_input;
 mod bed;
 mod classes;
 mod command_line;
+mod command_memory;
 mod compression;
 mod console;
 mod containers;

@@ -6,12 +6,13 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::msg::migration::MovedDirectory;
+use dfs_proto::trash::Removed;
 use dfs_proto::trash::records::Record;
-use dfs_proto::trash::{DIRECTORY, Removed};
 use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, Timestamp};
 
 use super::directories::visible;
 use super::groups;
+use super::scan::{Page, Scan};
 use crate::error::{Exit, Failure, Result};
 use crate::junctions::{Entry, State, survey};
 use crate::path::{DfsPath, parse_name};
@@ -53,6 +54,9 @@ pub enum Place<'a> {
     Junction(&'a RemovedJunction),
 }
 
+/// Where each component of a path leads, and all directories that have or had the whole path.
+pub type Location<'a> = (Vec<Place<'a>>, Vec<InodeId>);
+
 pub struct RemovedJunction {
     /// Only for messages, because another directory may have its parent's path now.
     pub path: DfsPath,
@@ -74,64 +78,28 @@ pub struct Contents {
     attached: HashSet<InodeId>,
     /// Why the entries of a metadata group are missing.
     silence: Option<Failure>,
+    /// Whether further metadata groups can have entries from the command's paths.
+    pub has_groups: bool,
+    /// Those of them that have responded.
+    further: Vec<Remote>,
 }
 
 pub fn name(text: &str) -> Result<Name> {
     parse_name(text.as_bytes())
 }
 
-/// The entries of the trash that the caller may see, each with its bin.
-pub async fn entries(remote: &Remote) -> Result<Vec<(InodeId, DirEntry)>> {
-    if remote.dfs.scope().await?.subtree.is_some() {
-        return Ok(remote.dfs.subtree_trash(&remote.caller).await?);
-    }
-    Ok([restricted_entries(remote).await?, entries_of_bins(remote).await?].concat())
-}
-
-async fn entries_of_bins(remote: &Remote) -> Result<Vec<(InodeId, DirEntry)>> {
-    let mut all = Vec::new();
-    for (_, bin) in bins(remote).await? {
-        let mut listing = remote.list(bin, true);
-        while let Some(page) = listing.next().await? {
-            all.extend(page.into_iter().map(|entry| (bin, entry)));
-        }
-    }
-    Ok(all)
-}
-
-/// The caller's entries in `/.trash/restricted`, which only root can list.
-pub async fn restricted_entries(remote: &Remote) -> Result<Vec<(InodeId, DirEntry)>> {
-    if remote.caller.uid == 0 {
-        return Ok(Vec::new());
-    }
-    match remote.dfs.subtree_trash(&remote.caller).await {
-        // The leader is still indexing names after an upgrade.
-        Err(error) if error.kind == ErrorKind::NotSupported => Ok(Vec::new()),
-        entries => Ok(entries?),
-    }
-}
-
-/// The directories of the trash that the caller may list. Root may list all, and other users only their own.
-pub async fn bins(remote: &Remote) -> Result<Vec<(Name, InodeId)>> {
-    let Some(trash) = remote.lookup(InodeId::ROOT, &name(DIRECTORY)?).await? else { return Ok(Vec::new()) };
-    if remote.caller.uid != 0 {
-        let own = name(&remote.caller.uid.to_string())?;
-        return Ok(remote.lookup(trash.inode, &own).await?.map(|attr| (own, attr.inode)).into_iter().collect());
-    }
-    let (mut listing, mut bins) = (remote.list(trash.inode, false), Vec::new());
-    while let Some(page) = listing.next().await? {
-        let directories = page.into_iter().filter(|entry| entry.kind == FileKind::Directory);
-        bins.extend(directories.map(|entry| (entry.name, entry.inode)));
-    }
-    Ok(bins)
-}
-
 impl Contents {
     /// All that the caller may see in the metadata groups that can have entries from `paths`.
     pub async fn load(remote: &Remote, paths: &[DfsPath]) -> Result<Contents> {
-        let (mut all, mut rest) = (entries(remote).await?, Contents::default());
+        let mut contents = Contents::without_entries(remote, paths).await?;
+        contents.read(remote, |_, _, _| true).await?;
+        Ok(contents)
+    }
+
+    /// Finds those metadata groups and their junctions. [`Contents::read`] adds the entries.
+    pub async fn without_entries(remote: &Remote, paths: &[DfsPath]) -> Result<Contents> {
         let concerned = groups::concerned(remote, paths).await?;
-        let has_groups = !concerned.is_empty();
+        let mut rest = Contents { has_groups: !concerned.is_empty(), ..Contents::default() };
         for (group, own) in concerned {
             let junctions = match survey(&remote.dfs, group).await {
                 Err(failure) if failure.exit == Exit::Temporary => {
@@ -156,26 +124,41 @@ impl Contents {
                     _ => _ = rest.attached.insert(id.target()),
                 }
             }
-            if remote.dfs.scope().await?.is_confined() {
-                all.extend(entries(&own).await?);
-                continue;
-            }
-            all.extend(groups::reachable_entries(remote, &own).await?);
-            all.extend(entries_of_bins(&own).await?);
+            rest.further.push(own);
+        }
+        rest.junctions.sort_by_key(|junction| Reverse(junction.at));
+        Ok(rest)
+    }
+
+    /// Lists the entries of the groups that have responded, without storing them.
+    pub async fn scan(&self, remote: &Remote) -> Result<Scan> {
+        Scan::new(remote, &self.further).await
+    }
+
+    /// Lists the trash, and replaces the entries with those that `is_wanted` accepts. Its first argument is the bin.
+    pub async fn read(
+        &mut self,
+        remote: &Remote,
+        mut is_wanted: impl FnMut(InodeId, &DirEntry, &Removed) -> bool,
+    ) -> Result {
+        let (mut scan, mut wanted) = (self.scan(remote).await?, Page::new());
+        while let Some(mut page) = scan.next().await? {
+            page.retain(|(bin, entry)| Removed::parse(&entry.name).is_some_and(|it| is_wanted(*bin, entry, &it)));
+            wanted.append(&mut page);
         }
         if remote.dfs.scope().await?.is_confined() {
             // Such a key cannot attach a junction, and may be unable to list the one that it is in.
-            rest.attached.extend(all.iter().filter_map(|(_, entry)| Some(Removed::parse(&entry.name)?.parent)));
-            rest.attached.insert(remote.dfs.root().await?);
+            self.attached.extend(wanted.iter().filter_map(|(_, entry)| Some(Removed::parse(&entry.name)?.parent)));
+            self.attached.insert(remote.dfs.root().await?);
         }
-        rest.junctions.sort_by_key(|junction| Reverse(junction.at));
-        let mut contents = Contents::of_entries(remote, all).await?;
-        if has_groups {
+        let mut contents = Contents::of_entries(remote, wanted).await?;
+        if self.has_groups {
             let mut origins = contents.origins();
             origins.retain(|origin| GroupId::of_inode(*origin).is_first());
             contents = contents.after_moves(&remote.dfs.find_moved_copies(&origins).await?);
         }
-        Ok(Contents { places: contents.places, ..rest })
+        self.places = contents.places;
+        Ok(())
     }
 
     /// Gives the entries of moved directories to their copies.
@@ -204,7 +187,7 @@ impl Contents {
         remote.dfs.is_junction(directory) && !self.attached.contains(&directory)
     }
 
-    async fn of_entries(remote: &Remote, entries: Vec<(InodeId, DirEntry)>) -> Result<Contents> {
+    async fn of_entries(remote: &Remote, entries: Page) -> Result<Contents> {
         let (mut kept, mut long_names) = (Vec::new(), HashMap::new());
         for (bin, entry) in entries {
             // The namenodes create only names of this form there.
@@ -336,9 +319,13 @@ impl Contents {
         Ok(directories)
     }
 
-    /// Resolves each component of a path to the existing entry, or else to the one that was removed last. Also returns
-    /// all directories that have or had the whole path.
-    pub async fn locate(&self, remote: &Remote, path: &DfsPath) -> Result<(Vec<Place<'_>>, Vec<InodeId>)> {
+    /// Resolves each component of a path to the existing entry, or else to the one that was removed last.
+    pub async fn locate(&self, remote: &Remote, path: &DfsPath) -> Result<Location<'_>> {
+        self.find(remote, path).await?.ok_or_else(|| self.not_here(path))
+    }
+
+    /// As `locate`, with `None` if a component neither exists nor is a directory in the trash.
+    pub async fn find(&self, remote: &Remote, path: &DfsPath) -> Result<Option<Location<'_>>> {
         let (mut places, mut directories) = (Vec::new(), vec![remote.dfs.root().await?]);
         let mut at = DfsPath::root();
         for name in path.names() {
@@ -356,10 +343,10 @@ impl Contents {
             directories.extend(junctions.iter().map(|junction| junction.target));
             let junction = junctions.first().filter(|it| removed.first().is_none_or(|kept| kept.removed_at() < it.at));
             let place = there.map(Place::There).or(junction.copied().map(Place::Junction));
-            let place = place.or(removed.first().copied().map(Place::Kept));
-            places.push(place.ok_or_else(|| self.not_here(path))?);
+            let Some(place) = place.or(removed.first().copied().map(Place::Kept)) else { return Ok(None) };
+            places.push(place);
         }
-        Ok((places, directories))
+        Ok(Some((places, directories)))
     }
 }
 

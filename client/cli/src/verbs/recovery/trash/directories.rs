@@ -1,6 +1,6 @@
 //! Finds the paths of existing directories, which the trash knows only by their inodes.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use dfs_proto::{FileKind, InodeId, Name};
 
@@ -45,6 +45,22 @@ impl<'a> Directories<'a> {
             path = path.join(name);
         }
         Ok(Some(path))
+    }
+
+    /// Whether `directory` is known to be neither one of `tops` nor below one.
+    pub async fn is_outside(&mut self, tops: &HashSet<InodeId>, mut directory: InodeId) -> Result<bool> {
+        let root = self.remote.dfs.root().await?;
+        for _ in 0..DEPTH_MAX {
+            if tops.contains(&directory) {
+                break;
+            }
+            if directory == root {
+                return Ok(true);
+            }
+            let Some(parent) = self.parent(directory).await? else { break };
+            directory = parent;
+        }
+        Ok(false)
     }
 
     async fn parent(&mut self, directory: InodeId) -> Result<Option<InodeId>> {

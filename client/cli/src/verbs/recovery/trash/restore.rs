@@ -13,8 +13,8 @@ use serde_json::json;
 
 use super::contents::{Contents, Kept, Place};
 use super::directories::{Directories, visible};
-use super::moved;
 use super::span::{Gap, Span};
+use super::{moved, needed};
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
 use crate::output::put_bytes;
@@ -61,7 +61,7 @@ pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
     for path in &args.paths {
         remote.find(path).await?;
     }
-    let contents = Contents::load(remote, &args.paths).await?;
+    let contents = needed::load(remote, &args.paths).await?;
     let mut tally = Tally::default();
     for path in &args.paths {
         let times = TrashTimes::default();
