@@ -1,5 +1,7 @@
 //! A path in the cluster. It is always absolute and normalised, and its names need not be UTF-8.
 
+mod names;
+
 use std::cmp::Ordering;
 use std::ffi::OsStr;
 use std::fmt;
@@ -10,6 +12,7 @@ use std::sync::Arc;
 use dfs_client::api::urls;
 use dfs_proto::{Name, limits};
 
+use self::names::Names;
 use crate::error::{Failure, Result};
 use crate::operands::{View, kernel};
 
@@ -18,7 +21,7 @@ use crate::operands::{View, kernel};
 /// The names of an operand are provisional until `operands::locate` has interpreted what the user typed.
 #[derive(Clone, Debug)]
 pub struct DfsPath {
-    names: Vec<Name>,
+    names: Names,
     /// Typed with a trailing `/`: must be a directory.
     trailing_slash: bool,
     /// Typed with `.` or `..` as the last name.
@@ -91,11 +94,11 @@ impl DfsPath {
         Ok(DfsPath {
             trailing_slash: bytes.len() > 1 && bytes.ends_with(b"/"),
             ends_in_dots: last.is_some_and(|last| last == b"." || last == b".."),
-            ..DfsPath::of(names, None)
+            ..DfsPath::of(names.into_iter().fold(Names::default(), |above, name| above.join(name)), None)
         })
     }
 
-    fn of(names: Vec<Name>, view: Option<Arc<View>>) -> DfsPath {
+    fn of(names: Names, view: Option<Arc<View>>) -> DfsPath {
         DfsPath { names, trailing_slash: false, ends_in_dots: false, typed: None, view, alias: None }
     }
 
@@ -140,15 +143,21 @@ impl DfsPath {
     }
 
     pub fn root() -> DfsPath {
-        DfsPath::of(Vec::new(), None)
+        DfsPath::of(Names::default(), None)
     }
 
     pub fn is_root(&self) -> bool {
-        self.names.is_empty()
+        self.depth() == 0
     }
 
+    /// The number of names.
+    pub fn depth(&self) -> usize {
+        self.names.depth()
+    }
+
+    /// The first call copies the names. In a walk, prefer [`DfsPath::split`], whose cost does not grow with the depth.
     pub fn names(&self) -> &[Name] {
-        &self.names
+        self.names.as_slice()
     }
 
     pub fn wants_directory(&self) -> bool {
@@ -162,26 +171,25 @@ impl DfsPath {
 
     /// The directory and the name in it; `None` for the root.
     pub fn split(&self) -> Option<(DfsPath, &Name)> {
-        let (name, above) = self.names.split_last()?;
-        Some((DfsPath::of(above.to_vec(), self.view.clone()), name))
+        let (above, name) = self.names.split_last()?;
+        Some((DfsPath::of(above, self.view.clone()), name))
     }
 
     pub fn join(&self, name: &Name) -> DfsPath {
-        let mut names = self.names.clone();
-        names.push(name.clone());
-        DfsPath::of(names, self.view.clone())
+        DfsPath::of(self.names.join(name.clone()), self.view.clone())
     }
 
     /// The bytes as typed, normalised.
     pub fn to_bytes(&self) -> Vec<u8> {
-        urls::join(&self.names)
+        let names: Vec<&[u8]> = self.names.borrowed().into_iter().map(Name::as_bytes).collect();
+        [b"/".to_vec(), names.join(&b'/')].concat()
     }
 }
 
 /// Paths are compared by their names alone.
 impl Ord for DfsPath {
     fn cmp(&self, other: &DfsPath) -> Ordering {
-        self.names.cmp(&other.names)
+        self.names.compare(&other.names)
     }
 }
 
@@ -193,7 +201,7 @@ impl PartialOrd for DfsPath {
 
 impl PartialEq for DfsPath {
     fn eq(&self, other: &DfsPath) -> bool {
-        self.names == other.names
+        self.depth() == other.depth() && self.cmp(other).is_eq()
     }
 }
 
@@ -213,10 +221,10 @@ pub fn parse_name(bytes: &[u8]) -> Result<Name> {
 /// Formats the path for messages. It escapes control characters, and replaces bytes that are not UTF-8.
 impl fmt::Display for DfsPath {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.names.is_empty() {
+        if self.is_root() {
             return f.write_str("/");
         }
-        self.names.iter().try_for_each(|name| write!(f, "/{name}"))
+        self.names.borrowed().into_iter().try_for_each(|name| write!(f, "/{name}"))
     }
 }
 

@@ -263,7 +263,7 @@ impl Walk<'_> {
 
     /// Skips the contents of the directory that was just returned.
     pub fn skip_below(&mut self, step: &Visit) {
-        if self.stack.last().is_some_and(|level| level.path == step.path && step.attr.kind == FileKind::Directory) {
+        if step.attr.kind == FileKind::Directory && self.stack.len() == step.depth + 1 {
             self.stack.pop();
         }
     }

@@ -83,7 +83,7 @@ async fn search(
 }
 
 fn matches(args: &Args, patterns: &[Pattern], visit: &Visit, now_s: i64) -> bool {
-    let name = visit.path.names().last().map_or(&b"/"[..], |name| name.as_bytes());
+    let name = visit.path.split().map_or(&b"/"[..], |(_, name)| name.as_bytes());
     patterns.iter().all(|pattern| pattern.matches(name))
         && args.mtime.is_none_or(|days| days.holds(whole_days(now_s.saturating_sub(visit.attr.mtime.secs))))
         && args.kind.is_none_or(|kind| kind == visit.attr.kind)

@@ -103,8 +103,8 @@ async fn print(context: &Context, args: &Args, remote: &Remote, node: &Node) -> 
         line.extend(above.iter().flat_map(|is_last| if *is_last { "    ".bytes() } else { "│   ".bytes() }));
         line.extend(if *is_last { "└── " } else { "├── " }.bytes());
     }
-    match node.path.names().last().filter(|_| !args.full_path && !node.is_last.is_empty()) {
-        Some(name) => line.extend_from_slice(&out.name(name.as_bytes())),
+    match node.path.split().filter(|_| !args.full_path && !node.is_last.is_empty()) {
+        Some((_, name)) => line.extend_from_slice(&out.name(name.as_bytes())),
         None => line.extend_from_slice(&out.name(&node.path.to_bytes())),
     }
     if node.attr.kind == FileKind::Symlink {

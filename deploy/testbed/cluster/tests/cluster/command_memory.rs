@@ -37,3 +37,20 @@ equal "$(dfs --json trash | jq .entries)" 8202
 fn a_restore_and_the_totals_do_not_load_the_trash() {
     run(LARGE_TRASH);
 }
+
+const DEEP_TREE: &str = r#"
+mkdir $M/deep
+base=$(peak dfs du /deep)
+python3 -c 'import os, sys
+os.chdir(sys.argv[1])
+for _ in range(1500): os.mkdir("d"); os.chdir("d")' $M/deep
+sync $M
+within $base dfs du /deep
+within $base dfs find /deep -name none
+dfs rm -r /deep
+"#;
+
+#[test]
+fn a_deep_tree_is_walked_in_linear_space_or_refused() {
+    run(DEEP_TREE);
+}
