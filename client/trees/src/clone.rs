@@ -31,6 +31,7 @@ impl Drop for Cancellation {
 ///
 /// # Errors
 /// `Exists` if the name is taken, `WouldBlock` if another call for it runs for 30 s more,
+/// `NameTooLong` for a tree of more than [`LEVELS_MAX`](crate::LEVELS_MAX) levels,
 /// `NotSupported` with [`Options::write_behind`](dfs_client::Options::write_behind), and
 /// the errors of [`Dfs::snapshot_directory`].
 pub async fn clone_tree(dfs: &Dfs, caller: &Caller, source: InodeId, parent: InodeId, name: &Name) -> Result<Restored> {

@@ -12,9 +12,9 @@ use super::buckets::{Xattrs, grants_access, is_record, is_withheld};
 use super::pairing::{OUTSIDE, Side, pairs};
 use crate::buckets::grants::restored_access;
 use crate::buckets::{comparable_xattrs, lacks_versioning};
-use crate::parts;
 use crate::ranges::is_same_content;
-use crate::walk::{left_out, path_below, shown};
+use crate::walk::{depth, left_out, path_below, shown};
+use crate::{LEVELS_MAX, parts};
 
 /// What happened to a name.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -192,6 +192,11 @@ pub(crate) fn load_below<'a>(
                 (present(directory.inode), Entries::scan(dfs, caller, directory.inode, purpose));
             let failed = |error: Error| error.context(shown(&above));
             while let Some(page) = entries.next().await.map_err(failed)? {
+                if purpose == Purpose::Copy && !page.is_empty() && depth(&above) >= LEVELS_MAX {
+                    let message = format!("the tree is more than {LEVELS_MAX} levels deep");
+                    let error = Error::new(ErrorKind::NameTooLong, message);
+                    return Err(failed(error.with_hint("`dfs cp -a` can copy a deeper tree")));
+                }
                 for (reserved, entry) in entries.left_out() {
                     let (path, Some(attr)) = (path_below(&above, &entry.name), entry.attr.clone()) else {
                         continue;

@@ -19,3 +19,7 @@ pub mod restore;
 pub mod undo;
 pub mod versions;
 mod walk;
+
+/// The most levels below its top that one clone, one move between metadata groups or one restore from the trash handles.
+/// The leader checks all ancestors of each entry, so its work grows with the square of the depth.
+pub const LEVELS_MAX: usize = 512;

@@ -39,6 +39,11 @@ pub(crate) fn path_below(above: &[u8], name: &Name) -> Vec<u8> {
     if above.is_empty() { name.as_bytes().to_vec() } else { [above, b"/", name.as_bytes()].concat() }
 }
 
+/// The number of names in a relative path.
+pub(crate) fn depth(path: &[u8]) -> usize {
+    path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).count()
+}
+
 /// The names of a relative path.
 pub(crate) fn split_names(path: &[u8]) -> Result<Vec<Name>> {
     path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).map(|name| Ok(Name::new(name)?)).collect()

@@ -9,6 +9,7 @@ use dfs_proto::{Attr, FileKind, InodeId};
 
 use crate::diff::{DiffKind, Difference};
 use crate::pairing::Side;
+use crate::walk::depth;
 
 /// A directory, by its identity, and a name.
 pub(super) type Slot = (InodeId, Vec<u8>);
@@ -78,13 +79,14 @@ impl<'a> Planner<'a> {
                     self.add(Phase::Vacate, have, old, Action::Move(std::mem::replace(at, aside.clone()), aside));
                 }
             }
-            let (to, placing) = (difference.after.as_ref().map(|new| slot(want, new)), Phase::Place(depth(entry)));
+            let (to, placing) =
+                (difference.after.as_ref().map(|new| slot(want, new)), Phase::Place(depth(&entry.path)));
             self.touched.extend(from.iter().chain(&to).map(|(parent, _)| *parent));
             self.touched.extend((is_directory && to.is_some()).then(|| want.identity(entry)));
             match (from, to) {
                 (Some(from), Some(to)) => self.add(placing, want, entry, Action::Move(from, to)),
                 (Some(from), None) if is_directory => {
-                    self.add(Phase::RemoveDirectories(Reverse(depth(entry))), have, entry, Action::Remove(from));
+                    self.add(Phase::RemoveDirectories(Reverse(depth(&entry.path))), have, entry, Action::Remove(from));
                 }
                 (Some(from), None) => self.add(Phase::RemoveFiles, have, entry, Action::Remove(from)),
                 (None, Some(to)) if existing.insert(want.identity(entry)) => {
@@ -121,7 +123,7 @@ impl<'a> Planner<'a> {
         }
         for new in want.entries.values() {
             if self.touched.remove(&want.identity(new)) {
-                self.add(Phase::Finish(Reverse(depth(new))), want, new, Action::SetAttributes);
+                self.add(Phase::Finish(Reverse(depth(&new.path))), want, new, Action::SetAttributes);
             }
         }
     }
@@ -134,8 +136,4 @@ impl<'a> Planner<'a> {
 fn slot(side: &Side, entry: &TreeEntry) -> Slot {
     let (parent, name) = side.place(entry);
     (parent, name.to_vec())
-}
-
-fn depth(entry: &TreeEntry) -> usize {
-    entry.path.split(|byte| *byte == b'/').filter(|name| !name.is_empty()).count()
 }

@@ -46,8 +46,15 @@ os.chdir(sys.argv[1])
 for _ in range(1500): os.mkdir("d"); os.chdir("d")' $M/deep
 sync $M
 within $base dfs du /deep
-within $base dfs find /deep -name none
+within $base dfs find /deep --name none
+fails 'more than 512 levels' dfs clone /deep /clone
+equal "$(ls -A $M | grep -v trash)" deep
 dfs rm -r /deep
+fails 'at most 512 levels' dfs trash restore /deep
+equal "$(dfs find /deep | wc -l)" 513
+dfs mv "$(dfs find /deep | tail -n 1)" /rest
+fails 'at most 512 levels' dfs trash restore /rest
+equal "$(dfs find /rest | wc -l)" 513
 "#;
 
 #[test]

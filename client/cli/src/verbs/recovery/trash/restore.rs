@@ -7,6 +7,7 @@ use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::RenameMode;
 use dfs_proto::trash::records::{History, REPORT_XATTR, Report};
 use dfs_proto::{Attr, ErrorKind, FileKind, InodeId, Name, Timestamp, XattrName, codec};
+use dfs_trees::LEVELS_MAX;
 use dfs_trees::buckets::trash::TrashTimes;
 use futures::{StreamExt, stream};
 use serde_json::json;
@@ -99,6 +100,7 @@ async fn restore(
     };
     let (mut count, mut bytes, mut is_complete) = (plan.junctions.len() as u64, 0, true);
     let (mut wave, mut links, mut copied) = (std::mem::take(&mut plan.first), Vec::new(), Vec::new());
+    let depth_max = args.to.as_ref().unwrap_or(path).depth() + LEVELS_MAX;
     loop {
         if wave.is_empty() {
             let attached;
@@ -125,7 +127,11 @@ async fn restore(
                     bytes += kept.attr.mapped_bytes;
                     if kept.attr.kind == FileKind::Directory {
                         let entries = plan.entries_of(args, contents, (kept.attr.inode, &path), kept.removed.at_s);
-                        next.extend(entries.into_iter().map(|back| Return { parent: inode, ..back }));
+                        if path.depth() < depth_max {
+                            next.extend(entries.into_iter().map(|back| Return { parent: inode, ..back }));
+                        } else if !entries.is_empty() {
+                            plan.failures.push(too_deep(&path));
+                        }
                         plan.directories.push(Filled { inode: kept.attr.inode, path, was_removed: true });
                     }
                 }
@@ -171,6 +177,12 @@ async fn restore(
     }
     let but = if is_complete { "" } else { "; the restore is incomplete" };
     context.out.say(format!("{path}: restored {}, {}{but}", plural(count, "entry"), units::human(bytes)))
+}
+
+fn too_deep(directory: &DfsPath) -> Failure {
+    Failure::of(ErrorKind::NameTooLong, format!("one restore returns at most {LEVELS_MAX} levels of a tree"))
+        .at(directory)
+        .hint("restore this directory to continue; if its path is too long, first move it to a shorter one")
 }
 
 /// The restore of one operand.
