@@ -22,12 +22,18 @@ pub struct Args {
     /// Print sizes in KiB, MiB or GiB
     #[arg(short = 'h', long)]
     human_readable: bool,
+    /// Print the sum of the file sizes, which includes the holes of sparse files, in the first column
+    #[arg(long)]
+    apparent_size: bool,
     #[arg(default_value = "/")]
     paths: Vec<DfsPath>,
 }
 
 #[derive(Default, Clone, Copy)]
 struct Sum {
+    /// File data before replication, without holes.
+    bytes: u64,
+    /// The sum of the file sizes.
     size_bytes: u64,
     /// Bytes that are stored, on all replicas together; holes store nothing.
     stored_bytes: u64,
@@ -133,7 +139,12 @@ async fn recorded(remote: &Remote, path: &DfsPath) -> Result<Option<Sum>> {
     }
     let is_readable = remote.dfs.access(&remote.caller, inode, 5).await.is_ok();
     let files = usage.files.saturating_sub(usage.directories);
-    Ok(is_readable.then_some(Sum { size_bytes: usage.size_bytes, stored_bytes: usage.stored_bytes, files }))
+    Ok(is_readable.then_some(Sum {
+        bytes: usage.bytes,
+        size_bytes: usage.size_bytes,
+        stored_bytes: usage.stored_bytes,
+        files,
+    }))
 }
 
 fn is_coded(policy: &Policy) -> bool {
@@ -159,7 +170,8 @@ fn first_name(attr: &Attr, seen: &mut HashSet<InodeId>) -> bool {
 impl Sum {
     fn add(&mut self, attr: &Attr) {
         if attr.kind == FileKind::File {
-            self.size_bytes += attr.size_bytes;
+            self.bytes += attr.mapped_bytes;
+            self.size_bytes = self.size_bytes.saturating_add(attr.size_bytes);
             self.stored_bytes += attr.mapped_bytes * u64::from(attr.replication);
         }
         self.files += u64::from(attr.kind != FileKind::Directory);
@@ -168,11 +180,14 @@ impl Sum {
 
 fn print(context: &Context, args: &Args, path: &DfsPath, sum: Sum) -> Result {
     if context.out.json {
-        let mut object = json!({"size_bytes": sum.size_bytes, "stored_bytes": sum.stored_bytes, "files": sum.files});
+        let mut object = json!({
+            "bytes": sum.bytes, "size_bytes": sum.size_bytes, "stored_bytes": sum.stored_bytes, "files": sum.files,
+        });
         put_bytes(&mut object, "path", &path.to_bytes());
         return context.out.object(object);
     }
     let size = |bytes| units::size(bytes, args.human_readable);
-    let start = format!("{:>12} {:>12}  ", size(sum.size_bytes), size(sum.stored_bytes));
+    let first = if args.apparent_size { sum.size_bytes } else { sum.bytes };
+    let start = format!("{:>12} {:>12}  ", size(first), size(sum.stored_bytes));
     context.out.line([start.as_bytes(), &context.out.name(&path.to_bytes())].concat())
 }

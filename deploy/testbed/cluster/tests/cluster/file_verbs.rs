@@ -141,12 +141,24 @@ for flags in '' -d '-d -e text' '-d -e hex' '-d -e base64' '-d -m -' '-m acl' --
 done
 "#;
 
+const SPARSE: &str = r#"
+for dir in walked counted; do
+  mkdir $M/$dir; printf 12345 >$M/$dir/image; truncate -s 20G $M/$dir/image; sync $M/$dir/image
+done
+dfs quota set /counted --bytes 1G
+for dir in walked counted; do
+  is "5 15 /$dir" eval "dfs du -s /$dir | xargs"
+  is "21474836480 15 /$dir" eval "dfs du -s --apparent-size /$dir | xargs"
+  is '[5,21474836480]' eval "dfs --json du -s /$dir | jq -c '[.bytes, .size_bytes]'"
+done
+"#;
+
 #[test]
 fn file_verbs_take_globs_and_mount_paths_and_agree_with_the_linux_tools() {
     let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     let setup = format!("M={}; export DFS_CLUSTER={}", bed.mount().display(), bed.cluster.config().display());
     std::thread::scope(|scope| {
-        for script in [GLOBS, MOUNT_PATHS, FIND_AND_APPEND, ATTRIBUTES] {
+        for script in [GLOBS, MOUNT_PATHS, FIND_AND_APPEND, ATTRIBUTES, SPARSE] {
             let (bed, script) = (&bed, format!("{setup}{HELPERS}{script}"));
             scope.spawn(move || shell(bed, bed.dir.path(), &script));
         }
