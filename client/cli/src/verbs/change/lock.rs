@@ -194,8 +194,8 @@ async fn open(remote: &Remote, path: &DfsPath) -> Result<File> {
         Some(attr) => attr,
         None => {
             let (parent, name) = remote.place(path).await?;
-            let mode = 0o666 & !users::umask();
-            remote.dfs.make(&remote.caller, parent, &name, NewNode::File, mode, MakeOptions::default()).await?.attr
+            let options = MakeOptions { umask: users::umask(), ..MakeOptions::default() };
+            remote.dfs.make(&remote.caller, parent, &name, NewNode::File, 0o666, options).await?.attr
         }
     };
     match attr.kind {

@@ -153,12 +153,18 @@ for dir in walked counted; do
 done
 "#;
 
+const LOCK_FILE: &str = r#"
+dfs mkdir /locks /locks/team; dfs setfacl -m d:u:5:rw /locks/team
+for dir in locks locks/team; do dfs lock /$dir/file -- true; done
+is $'644\n664' stat -c %a $M/locks/{,team/}file
+"#;
+
 #[test]
 fn file_verbs_take_globs_and_mount_paths_and_agree_with_the_linux_tools() {
     let bed = Bed::start_with_default_mounts(1, 3, 1, &[]);
     let setup = format!("M={}; export DFS_CLUSTER={}", bed.mount().display(), bed.cluster.config().display());
     std::thread::scope(|scope| {
-        for script in [GLOBS, MOUNT_PATHS, FIND_AND_APPEND, ATTRIBUTES, SPARSE] {
+        for script in [GLOBS, MOUNT_PATHS, FIND_AND_APPEND, ATTRIBUTES, SPARSE, LOCK_FILE] {
             let (bed, script) = (&bed, format!("{setup}{HELPERS}{script}"));
             scope.spawn(move || shell(bed, bed.dir.path(), &script));
         }
