@@ -48,7 +48,11 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     })?;
     let value = XattrValue::new(value).map_err(|error| Failure::usage(error.to_string()))?;
     operands::locate(context, &mut args.paths).await?;
-    operands::require_writable(&args.paths).await?;
+    // A trailing `/` follows a symbolic link in spite of `--no-dereference`.
+    let (followed, entries): (Vec<&DfsPath>, Vec<&DfsPath>) =
+        args.paths.iter().partition(|path| !args.no_dereference || path.wants_directory());
+    operands::require_writable(followed).await?;
+    operands::require_writable_entries(entries).await?;
     let scope = Scope { recursive: false, skips_links: false, follow: !args.no_dereference, purpose: Purpose::Change };
     attributes::for_each(context, &args.paths, scope, async |remote, _, attr| {
         let done = match args.remove {

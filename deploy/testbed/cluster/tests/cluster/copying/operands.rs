@@ -98,7 +98,13 @@ for line in 'rm ro/f' 'rmdir ro/d' 'mv ro/f /taken' 'put -f src/new ro/f' 'sync 
   says 4 'read-only mount' dfs $line
 done
 dfs sync -n --delete src/ ro
-dfs rm $M/to-guarded
+ln -s $PWD/ro/d $M/to-guarded-dir
+for operands in $M/to-guarded '--no-dereference ro/f' "--no-dereference $M/to-guarded-dir/"; do
+  says 4 'read-only mount' dfs setfattr -n trusted.a $operands
+done
+dfs setfattr --no-dereference -n trusted.a -v link $M/to-guarded
+is link eval "dfs getfattr --no-dereference --only-values -n trusted.a $M/to-guarded; echo"
+dfs rm $M/to-guarded $M/to-guarded-dir
 dfs cp ro/f dfs:/guarded/copy
 is 'copy d f' names ro
 is f dfs cat ro/f
