@@ -39,6 +39,9 @@ pub struct Args {
     /// Name of the share; its configuration and keys are in /etc/dfs-share/NAME
     #[arg(value_parser = parse_name)]
     name: String,
+    /// This process already has a mount namespace of its own, as in the systemd units
+    #[arg(long, hide = true)]
+    private_mounts: bool,
     /// This process runs under the share's lock
     #[arg(long, hide = true)]
     locked: bool,
@@ -49,7 +52,7 @@ pub async fn run(context: &Context, args: Args) -> Result {
     if !args.locked {
         check_installation(&share)?;
         keys::check(&share).await?;
-        return restart_under_lock(context, &share);
+        return restart_under_lock(context, &share, args.private_mounts);
     }
     let stop = role::stop_signal()?;
     adopt_orphans()?;
@@ -88,14 +91,14 @@ fn ganesha_ignores_address() -> bool {
     fs::read_to_string("/proc/net/if_inet6").is_ok_and(|table| table.lines().all(|line| line.starts_with(&loopback)))
 }
 
-fn restart_under_lock(context: &Context, share: &Share) -> Result {
+fn restart_under_lock(context: &Context, share: &Share, has_private_mounts: bool) -> Result {
     let protocol = share.protocol.name();
     tracing::info!(share = %share.name, protocol, "standing by until the share's lock is free");
     let mut command = dfs_with_key(share, "state")?;
     let program = command.get_program().to_owned();
     command.arg("lock").arg(format!("dfs:/{protocol}.lock")).arg("--");
     // Local accounts must not reach the mounts. The units have a namespace of their own, and may not create another.
-    if !std::env::var("RUNTIME_DIRECTORY").is_ok_and(|directory| directory == share.run_directory()) {
+    if !has_private_mounts {
         command.args(["unshare", "--mount", "--propagation", "slave"]);
     }
     command.arg(program).args(dfs_cli::logging::format_flag());
