@@ -194,10 +194,16 @@ impl Store {
             object_store::Error::Generic { .. } if self.folder.is_none() => ErrorKind::Unavailable,
             _ => ErrorKind::Internal,
         };
-        let reason: String = error.to_string().chars().filter(|it| !it.is_control()).take(MESSAGE_CHARS).collect();
+        let text = error.to_string();
+        let reason: String = text.chars().filter(|it| !it.is_control()).take(MESSAGE_CHARS).collect();
         Error::new(kind, format!("cannot {verb} the repository: {reason}")).with_hint(match kind {
             ErrorKind::NoSpace => {
                 "the repository is full; add space, or free it with `dfs backup full prune` or `dfs backup full remove`"
+            }
+            // `openssl req -x509` makes such a certificate by default. rustls has no variant of its own for this error.
+            _ if text.contains("CaUsedAsEndEntity") => {
+                "the server's certificate is marked as that of a certificate authority; make a new one with \
+                 `openssl req -x509 -addext basicConstraints=critical,CA:FALSE -addext subjectAltName=DNS:HOST ...`"
             }
             _ => "check the repository's file and its storage, then run the command again",
         })

@@ -227,6 +227,41 @@ mod tests {
         assert_eq!(other.accept().unwrap_err().kind(), io::ErrorKind::WouldBlock);
     }
 
+    /// Uploads an object to a server whose self-signed certificate is the `ca_file`.
+    async fn put_over_tls(is_ca: rcgen::IsCa) -> Result<()> {
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
+        let mut params = rcgen::CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
+        params.is_ca = is_ca;
+        let (certificate, ca_file) = (params.self_signed(&key).unwrap(), tempfile::NamedTempFile::new().unwrap());
+        std::fs::write(ca_file.path(), certificate.pem()).unwrap();
+        let key = rustls::pki_types::PrivatePkcs8KeyDer::from(key.serialize_der());
+        let config = rustls::ServerConfig::builder_with_provider(dfs_rpc::crypto_provider())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_single_cert(vec![certificate.der().clone()], key.into())
+            .unwrap();
+        let server = TcpListener::bind("127.0.0.1:0").unwrap();
+        let endpoint = format!("https://{}", server.local_addr().unwrap());
+        std::thread::spawn(move || {
+            let connection = rustls::ServerConnection::new(Arc::new(config)).unwrap();
+            let mut stream = rustls::StreamOwned::new(connection, server.accept().unwrap().0);
+            if BufReader::new(&mut stream).lines().map_while(io::Result::ok).any(|line| line.is_empty()) {
+                stream.write_all(b"HTTP/1.1 200 OK\r\netag: \"e\"\r\ncontent-length: 0\r\n\r\n").unwrap();
+                stream.flush().unwrap();
+            }
+        });
+        let s3 = S3 { endpoint, ca_file: Some(ca_file.path().to_owned()), ..serve(Vec::new()) };
+        Store::open(&bucket(s3), None)?.put("key", Bytes::new()).await
+    }
+
+    #[tokio::test]
+    async fn a_refused_self_signed_certificate_gets_advice_that_works() {
+        let error = put_over_tls(rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained)).await.unwrap_err();
+        assert!(error.hint().is_some_and(|hint| hint.contains("CA:FALSE")), "{error}");
+        put_over_tls(rcgen::IsCa::ExplicitNoCa).await.unwrap();
+    }
+
     fn refusal(status: u16, code: &str) -> String {
         format!("{status} No\r\nconnection: close\r\n\r\n<Error><Code>{code}</Code></Error>")
     }
