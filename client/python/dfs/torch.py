@@ -39,9 +39,19 @@ class FileDataset(Dataset[Any]):
         return len(self.paths)
 
     def __getitem__(self, index: int) -> Any:
-        return self.__getitems__([index])[0]
+        read = self._read if self._overrides("__getitem__") else self.__getitems__
+        return read([index])[0]
 
     def __getitems__(self, indices: Sequence[int]) -> list[Any]:
+        # A `DataLoader` prefers this method, and so would bypass the `__getitem__` of a subclass.
+        if self._overrides("__getitem__") and not self._overrides("__getitems__"):
+            return [self[index] for index in indices]
+        return self._read(indices)
+
+    def _overrides(self, method: str) -> bool:
+        return getattr(type(self), method) is not getattr(FileDataset, method)
+
+    def _read(self, indices: Sequence[int]) -> list[Any]:
         paths = [self.paths[index] for index in indices]
         contents = self.fs.cat_ranges(paths, None, None, on_error="raise")
         if self.transform is None:

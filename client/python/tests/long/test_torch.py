@@ -9,6 +9,7 @@ import torch.distributed.checkpoint as dcp
 from torch.utils.data import DataLoader
 
 from bed import DEADLINE_S, examples, open_requests, python
+from dfs import DfsFileSystem
 from dfs.torch import FileDataset
 
 
@@ -22,6 +23,27 @@ def test_a_data_loader_opens_each_batch_with_one_request(fs, top, cluster, metho
         before = open_requests(cluster)
         assert sorted(sample for batch in loader for sample in batch) == list(contents.values())
         assert open_requests(cluster) - before == 4
+
+
+class OwnSamples(FileDataset):
+    def __getitem__(self, index: int) -> bytes:
+        return super().__getitem__(index) + b"!"
+
+
+class OwnBatches(FileDataset):
+    def __getitems__(self, indices: list[int]) -> list[bytes]:
+        return [sample + b"!" for sample in super().__getitems__(indices)]
+
+
+class OwnSamplesAndBatches(OwnSamples, OwnBatches):
+    pass
+
+
+@pytest.mark.parametrize("subclass", [OwnSamples, OwnBatches, OwnSamplesAndBatches])
+def test_a_subclass_changes_each_sample_once(fs: DfsFileSystem, top: str, subclass: type[FileDataset]) -> None:
+    fs.pipe(contents := {f"{top}/a": b"a", f"{top}/b": b"b"})
+    dataset = subclass(list(contents))
+    assert [dataset[0], dataset[1]] == list(next(iter(DataLoader(dataset, 2)))) == [b"a!", b"b!"]
 
 
 def test_a_checkpoint_with_a_killed_process_does_not_load_and_the_earlier_one_does(fs, top, tmp_path):
