@@ -5,7 +5,7 @@ import io
 import operator
 import os
 from collections.abc import Buffer, Callable
-from typing import Any
+from typing import Any, NoReturn
 
 from . import _native, _paths
 
@@ -24,6 +24,11 @@ class Reader(io.BufferedReader):
         self.path, self._connect = path, connect
         self.details: dict[str, Any] = raw.details
         self.size: int = raw.details["size"]
+
+    @property
+    def blocksize(self) -> NoReturn:
+        """fsspec's block cache asks for this first. It is an `AttributeError` so that `hasattr` keeps working."""
+        raise AttributeError("dfs does not support fsspec's blockcache::; use simplecache::, which caches whole files")
 
     def __reduce_ex__(self, _protocol: object) -> tuple[Any, ...]:
         if self.closed:

@@ -1,7 +1,12 @@
 import errno
 import os
+from pathlib import Path
+
+import fsspec
+import pytest
 
 from bed import MIB, command, fails, open_requests, python
+from dfs import DfsFileSystem
 
 
 def test_seeks_and_ranges_match_slices(fs, path):
@@ -57,3 +62,11 @@ def test_a_download_replaces_a_longer_file(fs, path, tmp_path):
     (tmp_path / "file").write_text("longer")
     fs.get(path, str(tmp_path))
     assert (tmp_path / "file").read_text() == "new"
+
+
+def test_the_block_cache_is_refused_with_an_alternative(fs: DfsFileSystem, path: str, tmp_path: Path) -> None:
+    fs.pipe(path, b"x")
+    with pytest.raises(AttributeError, match="use simplecache::"):
+        fsspec.filesystem("blockcache", fs=fs, cache_storage=str(tmp_path / "blocks")).open(path)
+    with fsspec.filesystem("simplecache", fs=fs, cache_storage=str(tmp_path / "files")).open(path) as file:
+        assert file.read() == b"x"
