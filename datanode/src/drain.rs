@@ -14,7 +14,7 @@ use tracing::{info, warn};
 
 use crate::node::Node;
 use crate::orders::rest;
-use crate::store::{Moved, State, StoreError};
+use crate::store::{Moved, State, Store, StoreError};
 
 /// How often the datanode checks for draining volumes.
 const LOOK: Duration = Duration::from_secs(1);
@@ -63,29 +63,39 @@ async fn step(node: &Arc<Node>, told: &mut HashMap<ChunkId, Instant>) {
                 unwanted(node, chunk, told);
                 continue;
             }
-            let begun = Instant::now();
-            let moving = node.store.blocking(move |store| store.move_replica(chunk));
-            match node.store.unless_blocked(chunk, moving).await {
-                Ok(Moved::Yes) => {
-                    let bytes = node.store.get(chunk).map_or(0, |replica| u64::from(replica.len));
-                    tokio::time::sleep(rest(bytes, BYTES_PER_S).saturating_sub(begun.elapsed())).await;
-                }
+            match move_at_limited_rate(node, chunk, Store::move_replica).await {
                 Ok(Moved::NoSpace) => {
                     no_space = true;
                     unwanted(node, chunk, told);
                 }
-                Ok(Moved::Damaged(reason)) => {
-                    if let Some(replica) = node.store.get(chunk) {
-                        node.outcomes.push(Outcome::Bad { chunk, epoch: replica.epoch, reason });
-                    }
-                }
-                Ok(Moved::NotNow | Moved::Needless) => {}
+                Ok(Moved::Yes | Moved::Damaged(_) | Moved::NotNow | Moved::Needless) => {}
                 // The next step starts again, a second later.
                 Err(StoreError::Stalled) => break,
                 Err(error) => info!(%chunk, %error, "cannot move a replica yet; will retry"),
             }
         }
     }
+}
+
+/// Runs one of the store's moves, and returns when the next one may begin. It reports a damaged replica to the leader.
+pub async fn move_at_limited_rate(
+    node: &Arc<Node>,
+    chunk: ChunkId,
+    work: fn(&Store, ChunkId) -> Result<Moved, StoreError>,
+) -> Result<Moved, StoreError> {
+    let begun = Instant::now();
+    let moving = node.store.blocking(move |store| work(store, chunk));
+    let moved = node.store.unless_blocked(chunk, moving).await?;
+    match (&moved, node.store.get(chunk)) {
+        (Moved::Yes, Some(replica)) => {
+            tokio::time::sleep(rest(u64::from(replica.len), BYTES_PER_S).saturating_sub(begun.elapsed())).await;
+        }
+        (Moved::Damaged(reason), Some(replica)) => {
+            node.outcomes.push(Outcome::Bad { chunk, epoch: replica.epoch, reason: reason.clone() });
+        }
+        _ => {}
+    }
+    Ok(moved)
 }
 
 /// Asks the leader to place a replica on another datanode, unless it was asked recently.

@@ -5,12 +5,13 @@
 //! * `heartbeat`: reports the datanode's state to every namenode, and receives the leader's orders.
 //! * `orders`, `replicate`, `compaction`: execute those orders. They read from other datanodes through `source`.
 //! * `stripe`: parity, verification and rebuilding of erasure-coded stripes.
-//! * `scrub`, `upkeep`, `drain`, `compression`: background work, which `pacing` makes yield to clients.
+//! * `scrub`, `upkeep`, `drain`, `balance`, `compression`: background work, which `pacing` makes yield to clients.
 //!
 //! `FORMAT.md` specifies the formats on disk.
 
 mod activity;
 mod approvals;
+mod balance;
 mod classes;
 mod clock;
 mod compaction;

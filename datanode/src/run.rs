@@ -21,7 +21,7 @@ use crate::node::Node;
 use crate::reachability::PathChecks;
 use crate::serve::{DataService, local};
 use crate::store::Store;
-use crate::{drain, heartbeat, orders, scrub, upkeep};
+use crate::{balance, drain, heartbeat, orders, scrub, upkeep};
 
 /// The time that running streams get to finish at shutdown.
 const DRAIN: Duration = Duration::from_secs(3);
@@ -101,6 +101,7 @@ async fn live(config: Config, started: oneshot::Sender<()>, shutdown: Cancellati
     tasks.spawn(upkeep::unlock_volumes(node.clone(), background.clone()));
     tasks.spawn(crate::compression::run(node.clone(), background.clone()));
     tasks.spawn(upkeep::until(background.clone(), drain::run(node.clone())));
+    tasks.spawn(upkeep::until(background.clone(), balance::run(node.clone())));
     tasks.spawn(upkeep::until(background.clone(), scrub::run_all(node.clone())));
     let scan = node.clone();
     let scan = tokio::spawn(async move {

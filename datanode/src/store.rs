@@ -11,6 +11,7 @@ mod adopt;
 mod ahead;
 mod append;
 mod backup_number;
+mod balance;
 mod bulk;
 mod choice;
 mod chunk_file;

@@ -80,7 +80,7 @@ pub enum Moved {
     Damaged(String),
     /// It is not sealed, or was changed or deleted meanwhile.
     NotNow,
-    /// It already is on a volume of the class.
+    /// It already is on a suitable volume.
     Needless,
 }
 
@@ -333,7 +333,7 @@ impl Store {
         self.move_to(chunk, replica, Target { class: Some(class), strict: true, from: Some(replica.volume) })
     }
 
-    fn movable(&self, chunk: ChunkId) -> Result<Option<Replica>, StoreError> {
+    pub(super) fn movable(&self, chunk: ChunkId) -> Result<Option<Replica>, StoreError> {
         if self.would_stall(chunk) {
             return Ok(None);
         }
@@ -341,7 +341,19 @@ impl Store {
     }
 
     fn move_to(&self, chunk: ChunkId, replica: Replica, target: Target<'_>) -> Result<Moved, StoreError> {
-        let mut incoming = match self.begin(chunk, replica.epoch, replica.len, Purpose::Data, target) {
+        match self.choose_volume(u64::from(replica.len), target) {
+            Err(StoreError::NoSpace) => Ok(Moved::NoSpace),
+            volume => self.move_onto(chunk, replica, &volume?),
+        }
+    }
+
+    pub(super) fn move_onto(
+        &self,
+        chunk: ChunkId,
+        replica: Replica,
+        volume: &Arc<Volume>,
+    ) -> Result<Moved, StoreError> {
+        let mut incoming = match self.begin_on(volume, chunk, replica.epoch, replica.len, Some(Purpose::Data)) {
             Err(StoreError::NoSpace) => return Ok(Moved::NoSpace),
             other => other?,
         };

@@ -35,6 +35,18 @@ fn new_chunks_go_to_all_volumes() {
 }
 
 #[test]
+fn volumes_on_one_file_system_are_not_balanced() {
+    let rig = Rig::with_volumes(2);
+    let store = rig.open();
+    sealed(&store, &frames(CHUNK, &[100]));
+    // Until the next refresh, the replica's volume counts as full.
+    let volume = store.volume_of(&store.get(CHUNK).unwrap());
+    volume.take_space(volume.free_bytes(), Purpose::Data).unwrap();
+    assert!(store.overfull_volumes().is_empty());
+    assert_eq!(store.move_to_emptier(CHUNK).unwrap(), Moved::Needless);
+}
+
+#[test]
 fn a_copy_prefers_its_class_and_a_move_requires_it() {
     let (_rig, store) = labelled();
     assert_eq!([1, 2, 3].map(|id| copy_to(&store, "ssd", ChunkId(id))), [1; 3]);

@@ -141,7 +141,7 @@ impl Volume {
     }
 
     /// Queries the file system's free space.
-    pub(super) fn refresh_space(&self) -> io::Result<()> {
+    pub fn refresh_space(&self) -> io::Result<()> {
         self.space.update(&rustix::fs::statvfs(&self.path)?);
         Ok(())
     }

@@ -65,3 +65,4 @@ mod two_mounts;
 mod unmounting;
 mod upgrade;
 mod upkeep;
+mod volumes;
