@@ -31,6 +31,9 @@ pub const BATCH_BYTES: u32 = 1 << 20;
 /// this limit.
 const BATCH_ENTRIES: u32 = 128;
 
+/// The kernel cuts a longer request to prefetch down to the disk's read-ahead size, which is this by default.
+const ADVICE_BYTES: u32 = 128 << 10;
+
 /// An open chunk file. It does not know how much of the file is valid, so callers supply that.
 #[derive(Debug)]
 pub struct ChunkFile {
@@ -405,6 +408,15 @@ impl ChunkFile {
         // Without a length, the advice would cover the rest of the file.
         if let Some(len) = NonZeroU64::new(bytes.len() as u64) {
             let _ = rustix::fs::fadvise(&self.file, data_offset(bytes.start), Some(len), Advice::WillNeed);
+        }
+    }
+
+    /// Prefetches a run of a streamed file if its disk is seeking, so that one seek serves all reads of the run.
+    pub fn prefetch_run(&self, run: Range<u32>) {
+        if self.is_streamed && cold::is_seeking(&self.file) {
+            for start in run.clone().step_by(ADVICE_BYTES as usize) {
+                self.will_need(start..run.end.min(start + ADVICE_BYTES));
+            }
         }
     }
 

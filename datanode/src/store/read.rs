@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use dfs_proto::msg::data::SHORT_READ_MAX;
 use dfs_proto::{ChunkId, Epoch, FrameHeader};
+use dfs_rpc::cold;
 use dfs_rpc::virtual_time::Cost;
 
 use super::chunk_file::{BATCH_BYTES, Batch, ChunkFile, Stamp};
@@ -45,7 +46,12 @@ impl Store {
         let stamp = file.stamp().ok();
         // A read of more than a batch goes through the page cache, where the kernel reads ahead.
         let file = if replica.state == State::Sealed && len <= BATCH_BYTES { file.streamed() } else { file };
-        self.reader_of(chunk, replica, file, stamp, offset, len)
+        let reader = self.reader_of(chunk, replica, file, stamp, offset, len)?;
+        if let Some(run) = cold::run_begun_by(offset, len) {
+            let _pending = reader.watch.begin_read()?;
+            reader.file.prefetch_run(run.start..run.end.min(replica.len));
+        }
+        Ok(reader)
     }
 
     /// As `reader`, for short ranges. The file stays open for the next read.

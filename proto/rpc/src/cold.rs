@@ -6,28 +6,56 @@
 //! The page cache itself records which ranges were requested: probing one page of a range makes the kernel fetch that
 //! page, and the next probe finds it. A range is therefore forgotten when the kernel needs the memory, and a range that
 //! is already cached is read from the cache.
+//!
+//! On a rotating disk, the probe and the read each cost a seek. While a disk is slow for that reason, its reads go through
+//! the cache without a probe, and the datanode prefetches whole runs.
+
+mod seeking;
 
 use std::fs::File;
 use std::io::{self, IoSliceMut};
+use std::ops::Range;
 
 use bytes::Bytes;
 use rustix::fs::{Advice, OFlags, fadvise, fcntl_setfl};
 use rustix::io::{Errno, ReadWriteFlags, pread, preadv2};
 
 use crate::buffers::{self, PAGE};
+use seeking::Disk;
 
 /// A smaller read is not part of a stream, and the bytes around it may be needed next.
 pub const COLD_MIN: u32 = 512 << 10;
 
-/// Reads `len` bytes at `offset` directly if they are not cached. The caller must be the only user of the descriptor,
-/// whose read-ahead this turns off. After `None`, the caller does an ordinary read, which also reports any error.
+/// A remote client sends all reads that begin in one *run* of a chunk to the same replica. A run takes a rotating disk
+/// longer than two seeks, and the usual prefetch window of 8 MiB still keeps three replicas busy.
+pub const RUN: u32 = 4 << 20;
+
+/// The bytes of a chunk that a stream will request from this replica, if this read is its first one in a run. The last
+/// read can reach into the next run.
+pub fn run_begun_by(offset: u32, len: u32) -> Option<Range<u32>> {
+    let within = offset % RUN;
+    (len >= COLD_MIN && within < len).then(|| offset..offset.saturating_add((RUN - within).next_multiple_of(len)))
+}
+
+/// Whether the file is on a rotating disk whose direct reads have recently been slow.
+pub fn is_seeking(file: &File) -> bool {
+    Disk::of(file).is_ok_and(|disk| disk.is_seeking())
+}
+
+/// Reads `len` bytes at `offset` directly, unless they are cached or the disk is seeking. The caller must be the only
+/// user of the descriptor, whose read-ahead this may turn off. After `None`, the caller does an ordinary read, which also
+/// reports any error.
 pub fn read(file: &File, offset: u64, len: usize) -> io::Result<Option<Bytes>> {
-    // Read-ahead would make the next range look requested, although another datanode usually serves that one.
+    let disk = Disk::of(file)?;
+    if disk.is_seeking() {
+        return Ok(None);
+    }
+    // Read-ahead would make the next range look requested.
     fadvise(file, 0, None, Advice::Random)?;
     // Probe the middle, because the frames at the ends may have been read with the neighbouring ranges.
     let middle = offset + len as u64 / 2;
     let is_cold = preadv2(file, &mut [IoSliceMut::new(&mut [0])], middle, ReadWriteFlags::NOWAIT) == Err(Errno::AGAIN);
-    if is_cold { read_direct(file, offset, len) } else { Ok(None) }
+    if is_cold { disk.time(len, || read_direct(file, offset, len)) } else { Ok(None) }
 }
 
 fn read_direct(file: &File, offset: u64, len: usize) -> io::Result<Option<Bytes>> {
@@ -71,6 +99,16 @@ mod tests {
         }
         assert!(read_direct(&file, RANGE as u64, RANGE + 101).unwrap().is_none());
         file.read_exact_at(&mut [0; 3], 1).expect("it is an ordinary file again");
+    }
+
+    #[test]
+    fn the_first_read_of_each_run_announces_exactly_the_reads_of_that_run() {
+        const MIB: u32 = 1 << 20;
+        for start in [0, 5000] {
+            let runs = Vec::from_iter((0..8).filter_map(|number| run_begun_by(start + number * MIB, MIB)));
+            assert_eq!(runs, [start..start + RUN, start + RUN..start + 2 * RUN]);
+        }
+        assert_eq!(run_begun_by(0, COLD_MIN - 1), None);
     }
 
     #[test]

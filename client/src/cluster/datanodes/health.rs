@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::{ChunkId, NodeId};
+use dfs_rpc::cold::RUN;
 use dfs_rpc::hedges::HedgeBudget;
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -176,9 +177,10 @@ impl Nodes {
     /// Orders the replicas for a read from offset `start`. Failed and slow datanodes come last. The client prefers
     /// those on this host, and then those that are much less busy.
     ///
-    /// Among equals it chooses the same replica for each mebibyte of the chunk, so that only one datanode caches that
-    /// data. The next mebibyte goes to another, so that several datanodes serve one file. On this host it chooses the
-    /// same replica for the whole chunk, because the kernel reads ahead in every file that is read.
+    /// Among equals it chooses the same replica for a whole [`RUN`], so that only one datanode caches that data and a
+    /// rotating disk seeks only once for it. The replicas serve the runs in turn, so that a stream keeps them all busy.
+    /// On this host it chooses the same replica for the whole chunk, because the kernel reads ahead in every file that
+    /// is read.
     ///
     /// `is_here` says whether an address belongs to this host, and is called once for each.
     pub fn order(
@@ -188,14 +190,20 @@ impl Nodes {
         replicas: &[ReplicaAt],
         is_here: impl Fn(IpAddr) -> bool,
     ) -> Vec<ReplicaAt> {
-        let mut seen = self.seen.lock();
         let mut order = replicas.to_vec();
+        order.sort_by_cached_key(|replica| self.taste.hash_one((chunk, replica.node)));
+        let mut seen = self.seen.lock();
+        let is_remote =
+            |replica: &ReplicaAt| !seen.entry(replica.node).or_default().is_here(replica.addr.ip(), &is_here);
+        if order.iter().all(is_remote) {
+            order.rotate_left((start / RUN) as usize % replicas.len().max(1));
+        }
+        // The sort is stable, so equal replicas keep their turns.
         order.sort_by_cached_key(|replica| {
             let node = seen.entry(replica.node).or_default();
             let here = node.is_here(replica.addr.ip(), &is_here);
-            let part = if here { 0 } else { start >> 20 };
             let busy = node.reading / if here { MUCH_BUSIER_HERE } else { MUCH_BUSIER };
-            (node.is_suspect(), node.is_slow(), !here, busy, self.taste.hash_one((chunk, part, replica.node)))
+            (node.is_suspect(), node.is_slow(), !here, busy)
         });
         order
     }
@@ -275,9 +283,15 @@ mod tests {
         nodes.trust(NodeId(3));
         assert!(nodes.suspects().is_empty());
         assert_eq!(order(1), order(1), "where all are equal");
-        let mebibyte = |number: u32| nodes.order(ChunkId(1), (number << 20) + 5, &replicas, ELSEWHERE)[0].node;
-        let firsts: HashSet<NodeId> = (0..64).map(mebibyte).collect();
-        assert_eq!(firsts.len(), 3, "each has a part of the chunk to serve");
+    }
+
+    #[test]
+    fn remote_replicas_serve_runs_of_four_mebibytes_in_turn() {
+        let (nodes, replicas) = (Nodes::default(), [at(1), at(2), at(3)]);
+        let first = |mebibyte: u32| nodes.order(ChunkId(1), (mebibyte << 20) + 5, &replicas, ELSEWHERE)[0].node;
+        let firsts: Vec<NodeId> = (0..64).map(first).collect();
+        assert!(firsts.chunk_by(|a, b| a == b).all(|run| run.len() == 4), "{firsts:?}");
+        assert!(firsts.windows(9).all(|window| HashSet::<&NodeId>::from_iter(window).len() == 3), "{firsts:?}");
     }
 
     #[test]
