@@ -42,6 +42,7 @@ mod recover;
 mod register;
 mod scan;
 mod seal;
+mod start_check;
 mod sync_latency;
 mod trash;
 mod verify;
@@ -140,8 +141,13 @@ impl Store {
     ///
     /// Fails if a directory belongs to another node or is in use. A known volume that is missing or empty is kept as
     /// failed and is not created again. The store opens even if all volumes have failed, so that they can be replaced.
-    /// It fails, however, if a volume is locked and no other one is usable.
+    /// It fails, however, if a volume is locked and no other one is usable, or if all disks hang.
     pub fn open(config: &Config) -> anyhow::Result<Store> {
+        Store::open_waiting(config, HUNG_S)
+    }
+
+    /// As `open`. A volume whose disk does not respond for `wait_s` is kept as failed until the next start.
+    fn open_waiting(config: &Config, wait_s: u64) -> anyhow::Result<Store> {
         let encryption = config.encryption.clone();
         // The node's own directory holds no data of users, so it is not encrypted.
         let data_dir = open_data_dir(config, &Encryption::default(), &config.data_dir)?;
@@ -150,9 +156,15 @@ impl Store {
             warn!(volume = %dir.display(), "this entry of `volumes` has no effect, because the volume was drained");
         }
         let dirs = volume_dirs(config, &register);
+        let has_failed = |dir: &PathBuf| register.known(dir).is_some_and(|known| known.failed.is_some());
+        let to_open: Vec<PathBuf> = dirs.iter().filter(|dir| !has_failed(dir)).cloned().collect();
+        let mut hanging = start_check::find_hanging(&to_open, wait_s)?;
         let mut volumes = Vec::new();
         for (number, dir) in dirs.iter().enumerate() {
-            let volume = open_volume(config, &encryption, &mut register, number, dir.clone())?;
+            let volume = match hanging.remove(dir) {
+                Some(watch) => Volume::hanging(number, dir.clone(), watch),
+                None => open_volume(config, &encryption, &mut register, number, dir.clone())?,
+            };
             volume.set_draining(register.known(dir).is_some_and(|known| known.draining));
             volumes.push(Arc::new(volume));
         }

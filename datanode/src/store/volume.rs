@@ -135,6 +135,14 @@ impl Volume {
         volume
     }
 
+    /// A volume whose disk did not respond at the start. `watch` shows whether that access still hangs.
+    pub fn hanging(number: usize, path: PathBuf, watch: Arc<Watchdog>) -> Volume {
+        Volume {
+            watch,
+            ..Volume::failed(number, path, "its disk did not respond when the datanode started".to_owned())
+        }
+    }
+
     fn unopened(number: usize, path: PathBuf, contents: PathBuf) -> Volume {
         Volume {
             number,
@@ -292,19 +300,12 @@ impl Volume {
             return Err("its file system is mounted read-only".to_owned());
         }
         // A file system that has shut down after an error does not report that, but any write reveals it.
-        match self.touch() {
+        match touch(&self.path) {
             Err(error) if !super::error::is_full(&error) && !super::error::is_shortage(&error) => {
                 Err(format!("its file system is not writable: {error}"))
             }
             _ => Ok(()),
         }
-    }
-
-    /// Updates the timestamp of the directory's lock file.
-    fn touch(&self) -> io::Result<()> {
-        let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
-        let times = Timestamps { last_access: now, last_modification: now };
-        Ok(rustix::fs::utimensat(CWD, self.path.join("LOCK"), &times, AtFlags::empty())?)
     }
 
     pub fn is_draining(&self) -> bool {
@@ -354,6 +355,13 @@ fn file_system_of(path: &Path) -> io::Result<String> {
     let own = space(&path)?;
     let top = path.ancestors().take_while(|&above| space(above).is_ok_and(|other| other == own)).last();
     Ok(format!("{}-{:016x}-{:016x}", boot.trim(), own.0, fs::metadata(top.unwrap_or(&path))?.ino()))
+}
+
+/// Updates the timestamp of the directory's lock file.
+pub fn touch(dir: &Path) -> io::Result<()> {
+    let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
+    let times = Timestamps { last_access: now, last_modification: now };
+    Ok(rustix::fs::utimensat(CWD, dir.join("LOCK"), &times, AtFlags::empty())?)
 }
 
 /// Distinguishes the directory that was opened from one that has replaced it.

@@ -25,7 +25,7 @@ pub const ROUND: Duration = Duration::from_secs(1);
 const STALLED_S: u64 = 4;
 
 /// After this wait, a volume is *unresponsive*. It equals the deadline for a sync, which a busy disk still meets.
-const UNRESPONSIVE_S: u64 = 10;
+pub const UNRESPONSIVE_S: u64 = 10;
 
 /// After this wait, a volume fails. It equals the kernel's timeout for hung tasks.
 pub const HUNG_S: u64 = 120;

@@ -43,6 +43,31 @@ fn a_stalled_volume_gets_no_new_chunks_is_named_and_keeps_its_replicas() {
 }
 
 #[test]
+fn a_datanode_starts_without_a_disk_that_already_hangs() {
+    let rig = Rig::with_volumes(2);
+    drop(rig.open());
+    let dir = &rig.config.volumes[0];
+    let (identity, saved) = (dir.join("IDENTITY"), dir.join("saved"));
+    fs::rename(&identity, &saved).unwrap();
+    // Opening a FIFO blocks until it has a writer.
+    rustix::fs::mkfifoat(rustix::fs::CWD, &identity, rustix::fs::Mode::RUSR | rustix::fs::Mode::WUSR).unwrap();
+    let error = start_check::find_hanging(std::slice::from_ref(dir), 0).err().unwrap();
+    assert!(error.to_string().contains("no volume's disk has responded"), "{error}");
+
+    let store = Store::open_waiting(&rig.config, 3).unwrap();
+    store.scan();
+    assert_eq!(store.usable_volumes(), [1]);
+    assert!(store.volume_status()[0].failed.as_ref().unwrap().contains("did not respond"));
+    sealed(&store, &frames(CHUNK, &[1000]));
+    wait(&store, &store.volumes()[0], 4);
+    assert!(matches!(store.add_volume(&rig.config, dir), Err(VolumeError::Unresponsive(_))));
+
+    drop((store, OpenOptions::new().write(true).open(&identity).unwrap()));
+    fs::rename(&saved, &identity).unwrap();
+    assert_eq!(rig.open().usable_volumes(), [0, 1]);
+}
+
+#[test]
 fn a_datanode_whose_only_volume_stalls_is_unavailable_and_not_full() {
     let rig = Rig::with_volumes(1);
     let store = rig.open();
