@@ -1,6 +1,8 @@
 //! Selects what a request for a delegation gets (`CONSISTENCY.md`, section 6.3). The leader runs this to find the files
 //! whose opens it must check, and `apply` runs it again to decide.
 
+mod order;
+
 use dfs_proto::limits::{DELEGATED_MAX, NAME_MAX};
 use dfs_proto::msg::delegation::{DelegatedDirectory, DelegatedEntry, DelegationRequest};
 use dfs_proto::msg::keys::{Scope, is_restricted};
@@ -73,8 +75,15 @@ pub fn select(
     };
     let mut selection =
         Selection { view, session, scope, is_unopened, room: DELEGATED_MAX, bytes: REPLY_BYTES - xattr_bytes };
-    let from = named.map_or(request.from, |entry| entry.cookie - entry.cookie % PAGE as u64);
-    let first = selection.page(directory, &row, from, named.is_some())?;
+    let ahead = match request.name.as_ref().zip(named) {
+        Some(entry) => order::entries_ahead(view, session, (directory, &row), entry)?,
+        None => None,
+    };
+    let from = named.map_or(request.from, |entry| page_start(entry.cookie));
+    let first = match ahead {
+        Some(entries) => DelegatedDirectory { to: 0, ..selection.page_of(directory, &row, entries, true)? },
+        None => selection.page(directory, &row, from, named.is_some())?,
+    };
     let wanted =
         |cookie| named.is_some_and(|entry| cookie == entry.cookie || request.subtrees && cookie > entry.cookie);
     let mut stack = subdirectories(&first, wanted);
@@ -91,6 +100,10 @@ pub fn select(
         selected.push(page);
     }
     Ok(Ok(selected))
+}
+
+fn page_start(cookie: u64) -> u64 {
+    cookie - cookie % PAGE as u64
 }
 
 /// The directories of a page whose cookies are wanted, last first.
@@ -180,11 +193,27 @@ impl Selection<'_> {
         self.bytes = self.bytes.saturating_sub(FIXED_BYTES + bytes);
     }
 
+    /// The page in listing order that starts at the cookie `from`.
     fn page(
         &mut self,
         directory: InodeId,
         row: &InodeRow,
         from: u64,
+        files: bool,
+    ) -> Result<DelegatedDirectory, Fault> {
+        let limit = PAGE.min(self.room.saturating_sub(1)) + 1;
+        let candidates = rows::list_dir(self.view, directory, from.saturating_sub(1), limit)?;
+        let page = self.page_of(directory, row, candidates, files)?;
+        let is_first = from == 0 || rows::list_dir(self.view, directory, 0, 1)?.iter().all(|(first, _)| *first >= from);
+        Ok(if is_first { page } else { DelegatedDirectory { from, ..page } })
+    }
+
+    /// A page with as many of the candidates as fit. Its range starts at 0, and ends at the first one that does not fit.
+    fn page_of(
+        &mut self,
+        directory: InodeId,
+        row: &InodeRow,
+        candidates: Vec<(u64, DirIndexRow)>,
         files: bool,
     ) -> Result<DelegatedDirectory, Fault> {
         let Content::Directory { parent, next_cookie, .. } = row.content else {
@@ -193,7 +222,7 @@ impl Selection<'_> {
         let parent = if self.scope.is_some_and(|scope| scope.root() == directory) { directory } else { parent };
         self.spend(0);
         let (mut entries, mut to) = (Vec::new(), u64::MAX);
-        for (cookie, listed) in rows::list_dir(self.view, directory, from.saturating_sub(1), PAGE.min(self.room) + 1)? {
+        for (cookie, listed) in candidates {
             if entries.len() == PAGE || !self.has_room() {
                 to = cookie;
                 break;
@@ -208,9 +237,7 @@ impl Selection<'_> {
             self.spend(name.as_bytes().len() + target.len() + xattr_bytes.unwrap_or(0));
             entries.push(DelegatedEntry { entry: DirEntry { name, inode, kind, cookie, attr }, target });
         }
-        let is_first = from == 0 || rows::list_dir(self.view, directory, 0, 1)?.iter().all(|(first, _)| *first >= from);
-        let from = if is_first { 0 } else { from };
-        Ok(DelegatedDirectory { attr: row.attr(directory), parent, next_cookie, from, to, entries })
+        Ok(DelegatedDirectory { attr: row.attr(directory), parent, next_cookie, from: 0, to, entries })
     }
 
     /// As `available_directory`, for a file. The removal of a file that another session has open needs the leader's list

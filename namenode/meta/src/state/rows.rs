@@ -165,11 +165,11 @@ pub use domains::{
     Charge, DomainRow, DueRow, LifecycleRow, MemberRow, Overdraft, QuotaDomainsRow, WalkRow, domain, domains_from,
     member, quota_domains, reviews_from, walks_from,
 };
-pub(crate) use files::list_valid_names;
 pub use files::{
     Content, DentryRow, DirIndexRow, ExtentRow, FIRST_COOKIE, FileSpan, InodeRow, all_entries, dentry, extents_back,
     extents_past, extents_touching, has_entries, inode, inodes, list_dir, list_names, parent_of,
 };
+pub(crate) use files::{before_cookie, before_name, list_valid_names};
 pub use hashes::HashesRow;
 pub use journals::{JournalRow, journal, journals};
 pub use keys::{
@@ -273,6 +273,22 @@ fn collect_range<R: Row, T>(
         })?;
     }
     Ok(found)
+}
+
+/// As [`collect_range`], from the last row back. `limit` must not be 0.
+fn collect_back<R: Row, T>(
+    view: &dyn View,
+    start: &[u8],
+    end: &[u8],
+    limit: usize,
+    item: impl Fn(&[u8], R) -> Result<T, Fault>,
+) -> Result<Vec<T>, Fault> {
+    let mut found = Vec::new();
+    view.scan_back(R::TABLE, start, end, &mut |key, bytes| {
+        found.push(decode(key, bytes).and_then(|row| item(key, row)));
+        found.len() < limit
+    })?;
+    found.into_iter().collect()
 }
 
 /// Collects the first `limit` rows whose keys begin with `prefix`. `item` gets each row with the number that follows the

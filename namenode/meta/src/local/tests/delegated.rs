@@ -169,6 +169,42 @@ fn a_large_directory_is_loaded_by_pages_and_is_complete_with_the_last() {
 }
 
 #[test]
+fn removal_from_a_large_directory_by_name_or_by_inode_needs_one_request_for_each_page_of_removals() {
+    const FILES: usize = 5000;
+    // The files are created in one order, named in a second, and moved into the directory in a third.
+    let text = |number: usize| format!("{:04}", (number * 1237 + 2501) % FILES);
+    let by_inode: Vec<String> = (0..FILES).map(text).collect();
+    let mut by_name = by_inode.clone();
+    by_name.sort();
+    for order in [&by_name, &by_inode] {
+        let mut pair = existing();
+        let (top, source) = (pair.top, pair.rig.mkdir(InodeId::ROOT, "source").inode);
+        let creations = by_inode.iter().map(|text| make(source, text, NewNode::File));
+        let moved = (0..FILES).map(|number| &by_inode[(number * 2711 + 777) % FILES]);
+        let ops = creations.chain(moved.map(|text| rename(source, text, top, text)));
+        let commands = ops.map(|op| pair.rig.client(op, Vec::new())).collect();
+        assert!(pair.rig.apply_batch(commands).iter().all(Result::is_ok));
+
+        let mut delegated = Vec::new();
+        for (count, text) in order[..1100].iter().enumerate() {
+            if pair.tree.missing(top, &name(text)).unwrap().is_some() {
+                delegated.push(pair.acquire(request(top, text)).unwrap()[0].files().count());
+            }
+            let unlink = Op::Unlink { parent: top, name: name(text), hold: None };
+            pair.here(&Caller::ROOT, unlink.clone()).unwrap();
+            pair.tree.record_removed(&unlink, 1).unwrap();
+            if count == 1000 {
+                pair.send();
+            }
+        }
+        assert_eq!(delegated, [1024, 1024]);
+        assert_eq!(pair.tree.missing(top, &name(&order[FILES - 1])).unwrap(), Some(Missing::Name));
+        pair.send();
+        pair.compare_known(order);
+    }
+}
+
+#[test]
 fn delegated_files_are_closed_to_other_sessions_until_they_are_returned_or_the_session_ends() {
     let mut pair = existing();
     let (top, holder) = (pair.top, pair.rig.session);

@@ -5,7 +5,8 @@ use dfs_proto::{Attr, ChunkId, Extent, FileKind, InodeId, Name, SessionId, Times
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::{
-    Key, Row, collect_from, collect_range, decode, for_each, get, number_at, pair, prefix_end, row, scan, scan_prefix,
+    Key, Row, collect_back, collect_from, collect_range, decode, for_each, get, number_at, pair, prefix_end, row, scan,
+    scan_prefix,
 };
 use crate::state::view::{Fault, Table, View};
 
@@ -311,6 +312,23 @@ pub fn dentry(view: &dyn View, parent: InodeId, name: &Name) -> Result<Option<De
 pub fn list_dir(view: &dyn View, parent: InodeId, after: u64, limit: usize) -> Result<Vec<(u64, DirIndexRow)>, Fault> {
     let Some(first) = after.checked_add(1) else { return Ok(Vec::new()) };
     collect_from(view, &parent.0.to_be_bytes(), first, limit, |cookie, row| (cookie, row))
+}
+
+/// The inodes of at most `limit` entries of a directory that come just before a cookie.
+pub(crate) fn before_cookie(
+    view: &dyn View,
+    parent: InodeId,
+    cookie: u64,
+    limit: usize,
+) -> Result<Vec<InodeId>, Fault> {
+    let end = DirIndexRow::key(parent, cookie);
+    collect_back(view, &parent.0.to_be_bytes(), end.bytes(), limit, |_, row: DirIndexRow| Ok(row.inode))
+}
+
+/// The inodes of at most `limit` entries of a directory that come just before a name.
+pub(crate) fn before_name(view: &dyn View, parent: InodeId, name: &Name, limit: usize) -> Result<Vec<InodeId>, Fault> {
+    let end = DentryRow::key(parent, name);
+    collect_back(view, &parent.0.to_be_bytes(), end.bytes(), limit, |_, row: DentryRow| Ok(row.inode))
 }
 
 /// Entries of a directory whose names are greater than `after` and begin with `prefix`, in name order, at most `limit`.

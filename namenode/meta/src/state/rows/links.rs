@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use dfs_proto::{InodeId, SnapshotId};
 use serde::{Deserialize, Serialize};
 
-use super::{DirIndexRow, PreImageRow, collect_range, number_at, pair, prefix_end, row};
+use super::{DirIndexRow, PreImageRow, collect_back, collect_range, number_at, pair, prefix_end, row};
 use crate::state::view::{Fault, Table, View};
 
 /// A directory and the cookie of one of its entries.
@@ -32,6 +32,17 @@ row!(LinkIndexRow in Counters, key() = [b"links"]);
 pub fn of(view: &dyn View, inode: InodeId, limit: usize) -> Result<Vec<Position>, Fault> {
     let prefix = inode.0.to_be_bytes();
     collect_range(view, &prefix, &prefix_end(&prefix), limit, |key, LinkRow| position_at(Table::Links, key, 8))
+}
+
+/// The inodes of the at most `limit` names that come just before those of this inode.
+pub(crate) fn before(view: &dyn View, inode: InodeId, limit: usize) -> Result<Vec<InodeId>, Fault> {
+    collect_back(view, &[0], &inode.0.to_be_bytes(), limit, |key, LinkRow| number_at(Table::Links, key, 0).map(InodeId))
+}
+
+/// The positions of the at most `limit` names that follow those of this inode.
+pub(crate) fn after(view: &dyn View, inode: InodeId, limit: usize) -> Result<Vec<Position>, Fault> {
+    let start = prefix_end(&inode.0.to_be_bytes());
+    collect_range(view, &start, &prefix_end(&[]), limit, |key, LinkRow| position_at(Table::Links, key, 8))
 }
 
 /// The directories in which an inode has a name now, or in which a pre-image records one.
