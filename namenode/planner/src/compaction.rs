@@ -1,5 +1,5 @@
-//! Compaction copies live data into a new chunk: to free dead bytes, to merge small chunks, or to defragment a file. This
-//! module plans what is copied and where it lies in the new chunk.
+//! Compaction copies live data into a new chunk: to free dead bytes, to merge small chunks, to defragment a file, or to
+//! separate files with different policies. This module plans what is copied and where it lies in the new chunk.
 //!
 //! See CONSISTENCY.md, section 9.2. `apply` checks whether a plan still holds.
 
@@ -8,6 +8,7 @@ pub mod defragment;
 mod index;
 mod merge;
 mod pre_images;
+pub mod separate;
 mod shared;
 pub mod source;
 #[cfg(test)]

@@ -18,6 +18,8 @@ pub enum Purpose {
     Merge,
     /// To put a file's scattered extents in order.
     Defragment,
+    /// To separate files with different policies.
+    Separate,
 }
 
 impl Purpose {
@@ -27,7 +29,7 @@ impl Purpose {
             && match self {
                 Purpose::Reclaim => row.live_bytes.saturating_mul(2) < u64::from(row.len),
                 Purpose::Merge => row.len < SMALL_BYTES,
-                Purpose::Defragment => false,
+                Purpose::Defragment | Purpose::Separate => false,
             }
     }
 }

@@ -163,7 +163,7 @@ pub use delegations::{DelegationRow, SessionDelegationRow, delegation, delegatio
 pub(crate) use domains::all_lifecycles;
 pub use domains::{
     Charge, DomainRow, DueRow, LifecycleRow, MemberRow, Overdraft, QuotaDomainsRow, WalkRow, domain, domains_from,
-    member, quota_domains, reviews_from, walks_from,
+    member, next_chunk_with_policy, quota_domains, reviews_from, walks_from,
 };
 pub use files::{
     Content, DentryRow, DirIndexRow, ExtentRow, FIRST_COOKIE, FileSpan, InodeRow, all_entries, dentry, extents_back,

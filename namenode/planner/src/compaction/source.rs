@@ -65,7 +65,7 @@ impl Source {
         match purpose {
             Purpose::Reclaim => purpose.selects(&self.row),
             Purpose::Merge => purpose.selects(&self.row) && !self.in_stripe && !self.has_pre_images,
-            Purpose::Defragment => !self.in_stripe && !self.has_pre_images,
+            Purpose::Defragment | Purpose::Separate => !self.in_stripe && !self.has_pre_images,
         }
     }
 

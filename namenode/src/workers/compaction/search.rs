@@ -8,7 +8,7 @@ use dfs_meta::inspect::health::Known;
 use dfs_meta::machine::compactable::Purpose;
 use dfs_meta::state::rows::{self, CompactionRow};
 use dfs_meta::{Fault, View};
-use dfs_planner::compaction::{self, Backlog, Candidate, CompactionPlan, Conditions, Index};
+use dfs_planner::compaction::{self, Backlog, Candidate, CompactionPlan, Conditions, Index, separate};
 use dfs_planner::placement::{self, NodeView, Wanted};
 use dfs_proto::limits::{CHUNK_MAX, REPLICATION_MAX};
 use dfs_proto::placement::Rule;
@@ -77,8 +77,9 @@ pub struct Search {
     mostly_dead: Backlog,
     small: Backlog,
     regions: Regions,
+    mixed: separate::Walk,
     /// The purposes take turns, so that none starves.
-    turns: [Purpose; 3],
+    turns: [Purpose; 4],
     /// When each chunk was last the source of an abandoned compaction.
     given_up: BTreeMap<ChunkId, Instant>,
     /// Compactions abandoned since the last success.
@@ -94,7 +95,8 @@ impl Search {
             mostly_dead: Backlog::new(Purpose::Reclaim),
             small: Backlog::new(Purpose::Merge),
             regions: Regions::default(),
-            turns: [Purpose::Reclaim, Purpose::Merge, Purpose::Defragment],
+            mixed: separate::Walk::default(),
+            turns: [Purpose::Reclaim, Purpose::Merge, Purpose::Defragment, Purpose::Separate],
             given_up: BTreeMap::new(),
             failures: 0,
             rules: None,
@@ -248,6 +250,7 @@ impl Search {
             (Purpose::Merge, _) => self.small.plan(view, &conditions, elapsed)?,
             (Purpose::Defragment, Some(before)) => self.regions.plan(view, &conditions, before)?,
             (Purpose::Defragment, None) => None,
+            (Purpose::Separate, _) => self.mixed.plan(view, &conditions, elapsed)?,
         };
         if plan.is_none() && purpose == Purpose::Reclaim && ordinary.get(REPLICATION_MAX) < CHUNK_MAX {
             nodes = compaction::with_reserves(&nodes);
@@ -340,6 +343,7 @@ impl Standing {
             Purpose::Reclaim => self.waited >= Duration::from_millis(timers.compaction_after_ms),
             Purpose::Merge => self.waited >= Duration::from_millis(timers.merge_after_ms),
             Purpose::Defragment => !self.pinned,
+            Purpose::Separate => true,
         };
         is_due && !self.short && rested(GIVEN_UP)
     }

@@ -17,6 +17,7 @@
 //! * `hedges`: what reads cost while one datanode or all of them are slow.
 //! * `pacing`: when background work rests for clients.
 //! * `paths`: firewalls and broken links in front of running datanodes.
+//! * `policies`: small files that share a chunk with files of another policy.
 //! * `fairness`, `rates`: a quiet client beside a greedy one, and rate limits.
 //! * `sharing`: several mounts in one file or directory.
 //! * `versions`: the S3 gateway's versioning, with interrupted requests.
@@ -47,6 +48,7 @@ mod moved;
 mod moves;
 mod pacing;
 mod paths;
+mod policies;
 mod quotas;
 mod rates;
 mod reads;

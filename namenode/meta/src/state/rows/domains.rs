@@ -4,7 +4,7 @@ use dfs_proto::msg::policy::{Policy, Quota, Usage};
 use dfs_proto::{ChunkId, InodeId, SessionId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{for_each, get, number_at, row, scan};
+use super::{collect_from, for_each, get, number_at, row, scan};
 use crate::state::view::{Fault, Table, View};
 
 /// The first byte of a key in `Table::Domains`.
@@ -178,6 +178,11 @@ pub fn reviews_from(
     scan(view, &[&[DUE][..], &first_s.to_be_bytes()].concat(), &[DUE + 1], |key, DueRow| {
         visit(number_at(Table::Lifecycle, key, 1)?, ChunkId(number_at(Table::Lifecycle, key, 9)?))
     })
+}
+
+/// The first chunk from `first` on that has a `LifecycleRow`.
+pub fn next_chunk_with_policy(view: &dyn View, first: ChunkId) -> Result<Option<ChunkId>, Fault> {
+    Ok(collect_from(view, &[CHUNK], first.0, 1, |chunk, _: LifecycleRow| ChunkId(chunk))?.pop())
 }
 
 /// Visits every `LifecycleRow`, for `fsck`.
