@@ -193,7 +193,9 @@ async fn list(context: &Context, remote: &Remote, path: Option<DfsPath>) -> Resu
         return context.out.line(format!("there are no snapshots{of}; `dfs snapshot create` takes one"));
     }
     let above = if snapshots.iter().all(|snapshot| snapshot.path == b"/") { "" } else { "DIRECTORY" };
-    let kept = kept_bytes.map(|bytes| format!(" and hold up to {} of deleted data", units::human(bytes)));
+    let kept = kept_bytes.map(units::human).map(|size| {
+        format!("; all snapshots together hold up to {size} of deleted data, not counting replicas or the trash")
+    });
     context.out.line(format!("snapshots are in {above}/{}{}", SnapshotId::DIRECTORY, kept.unwrap_or_default()))
 }
 

@@ -322,7 +322,14 @@ impl Health {
         }
         if (is_low || is_full) && status.snapshots > 0 && status.kept_bytes > 0 {
             let kept = units::human(status.kept_bytes);
-            self.warn(format!("snapshots hold up to {kept} of deleted data"), "dfs snapshot");
+            self.warn(format!("snapshots hold up to {kept} of deleted data, before replication"), "dfs snapshot");
+        }
+        if (is_low || is_full) && status.chunks.dead_bytes >= u64::from(CHUNK_MAX) {
+            let dead = units::human(status.chunks.dead_bytes);
+            self.warn(
+                format!("chunks that other data or backups need hold {dead} of deleted data, before replication"),
+                "dfs backup list",
+            );
         }
     }
 

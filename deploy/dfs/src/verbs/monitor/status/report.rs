@@ -72,10 +72,10 @@ fn leader_rows(status: &Status, names: &NodeNames, (total, free): (u64, u64)) ->
     let used = total.saturating_sub(free);
     let percent = u128::from(used) * 100 / u128::from(total.max(1));
     let files = format!("{}, {}", plural(counts.files, "file"), plural(counts.directories, "directory"));
+    let trash = if status.trash.is_some_and(|trash| trash.keep_s > 0) { ", including the trash" } else { "" };
     let healthy = format!("{} of {} healthy", count(chunks.healthy), count(chunks.total.saturating_sub(chunks.open)));
     let (under, missing, open) = (count(chunks.under_replicated), count(chunks.missing), count(chunks.open));
     let copying = format!("{} copying, {} queued", repair.copying.len(), count(repair.queued));
-    let garbage = format!("{} of deleted data, {} running", human(chunks.dead_bytes), compaction.under_way);
     let spread =
         format!("disk usage differs by {:.1}%, {} moving", balance::apart(status), status.balance.moving.len());
     let damage = match (repair.damaged_found, repair.damaged) {
@@ -88,15 +88,26 @@ fn leader_rows(status: &Status, names: &NodeNames, (total, free): (u64, u64)) ->
     vec![
         ("datanodes", format!("{}/{} live{down}", live.len(), status.datanodes.len())),
         ("capacity", format!("{} used of {} ({percent}%), {} free", human(used), human(total), human(free))),
-        ("files", format!("{files}, {} of data", human(counts.mapped_bytes))),
+        ("files", format!("{files}, {} of data{trash}", human(counts.mapped_bytes))),
+        ("deleted", deleted_summary(status.kept_bytes, chunks.dead_bytes)),
         ("replication", format!("{replicas} by default; a write needs {}", status.min_copies)),
         ("chunks", format!("{healthy}, {under} under-replicated, {missing} missing, {open} open")),
         ("repair", format!("{copying}; {} copied this term", human(repair.copied_bytes))),
-        ("compaction", format!("{garbage}; {} freed this term", human(compaction.freed_bytes))),
+        ("compaction", format!("{} running; {} freed this term", compaction.under_way, human(compaction.freed_bytes))),
         ("balance", format!("{spread}; {} moved this term", human(status.balance.moved_bytes))),
         ("scrub", format!("{}; {damage}", scrub_summary(status))),
         ("clients", plural(counts.sessions, "session")),
     ]
+}
+
+/// The deleted and overwritten data that still takes space, by what keeps it.
+fn deleted_summary(kept_bytes: u64, dead_bytes: u64) -> String {
+    let in_snapshots = (kept_bytes > 0).then(|| format!("up to {} in snapshots", human(kept_bytes)));
+    let dead = (dead_bytes > 0).then(|| format!("{} in chunks that other data or backups need", human(dead_bytes)));
+    match Vec::from_iter(in_snapshots.into_iter().chain(dead)) {
+        parts if parts.is_empty() => "none in snapshots or chunks".to_owned(),
+        parts => format!("{}, before replication", parts.join(" and ")),
+    }
 }
 
 /// The progress of a requested scrub, or else the age of the oldest verification.
@@ -111,5 +122,20 @@ fn scrub_summary(status: &Status) -> String {
             format!("all verified in the last {}", units::duration(Duration::from_secs(ago_s(oldest_s))))
         }
         (0, None) => "nothing to verify".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn deleted_data_is_reported_by_what_keeps_it() {
+        assert_eq!(deleted_summary(0, 0), "none in snapshots or chunks");
+        assert_eq!(deleted_summary(3 << 20, 0), "up to 3.0 MiB in snapshots, before replication");
+        assert_eq!(
+            deleted_summary(3 << 20, 5 << 20),
+            "up to 3.0 MiB in snapshots and 5.0 MiB in chunks that other data or backups need, before replication"
+        );
     }
 }

@@ -362,19 +362,21 @@ fn one_large_disk_does_not_hide_that_writes_fail() {
 }
 
 #[test]
-fn low_free_space_mentions_the_space_that_snapshots_and_the_trash_hold() {
+fn low_free_space_mentions_the_space_that_snapshots_the_trash_and_dead_bytes_take() {
     let little = |snapshots| {
         judged(|status| {
             let nearly_full = dfs_proto::msg::node::VolumeStatus { total_bytes: 1000, free_bytes: 1, ..volume() };
             status.datanodes[0].volumes = vec![nearly_full];
             (status.snapshots, status.kept_bytes) = (snapshots, 5 << 20);
+            status.chunks.dead_bytes = u64::from(snapshots) << 30;
             status.trash = Some(dfs_proto::msg::admin::Trash { keep_s: 60 * u64::from(snapshots > 0), min_age_s: 0 });
         })
         .1
     };
-    assert!(little(1).contains("snapshots hold up to 5.0 MiB of deleted data -> dfs snapshot"));
+    assert!(little(1).contains("snapshots hold up to 5.0 MiB of deleted data, before replication -> dfs snapshot"));
+    assert!(little(1).contains("hold 1.0 GiB of deleted data, before replication -> dfs backup list"));
     assert!(little(1).contains("-> dfs trash"));
-    assert!(!little(0).contains("snapshots") && !little(0).contains("trash"));
+    assert!(["snapshots", "trash", "backups"].iter().all(|word| !little(0).contains(word)));
 }
 
 #[test]
