@@ -397,8 +397,9 @@ impl Nodes {
         self.space_of(&volumes)
     }
 
-    /// The nodes for `statfs`, with their usable space as `free_bytes`. The live ones divide a file system that they share, and
-    /// the others have no space. In a large cluster the result may be slightly out of date, as heartbeats are anyway.
+    /// The nodes for `statfs`, whose `total_bytes` and `free_bytes` leave out the free space that no chunk can use. The live
+    /// ones divide a file system that they share, and the others have no space.
+    /// In a large cluster the result may be slightly out of date, as heartbeats are anyway.
     pub fn for_statfs(&self, nodes: &[NodeId], now: Instant) -> Arc<[placement::NodeView]> {
         let mut cached = self.for_statfs.lock();
         let lifetime = (STATFS_CACHED_PER_NODE * nodes.len() as u32).min(STATFS_CACHED_MAX);
@@ -412,9 +413,11 @@ impl Nodes {
                         .extend(table.seen.get(&node).into_iter().flat_map(Seen::healthy).map(|volume| (node, volume)));
                 }
                 let mut sums: HashMap<NodeId, (u64, u64)> = HashMap::new();
-                for (node, total, usable) in table.parts(&volumes, usable_bytes) {
+                let (parts, usable) =
+                    (table.parts(&volumes, |volume| volume.free_bytes), table.parts(&volumes, usable_bytes));
+                for ((node, total, free), (_, _, usable)) in parts.into_iter().zip(usable) {
                     let sum = sums.entry(node).or_default();
-                    *sum = (sum.0.saturating_add(total), sum.1.saturating_add(usable));
+                    *sum = (sum.0.saturating_add(total.saturating_sub(free - usable)), sum.1.saturating_add(usable));
                 }
                 for view in &mut views {
                     (view.total_bytes, view.free_bytes) = sums.get(&view.node).copied().unwrap_or_default();
@@ -544,7 +547,7 @@ mod tests {
         }
         assert_eq!(nodes.disk_space(&ids, start), (60 * GIB, 24 * GIB));
         let views = nodes.for_statfs(&ids, start);
-        assert_eq!([views[0].total_bytes, views[1].total_bytes], [20 * GIB, 40 * GIB]);
+        assert_eq!([0, 1].map(|node| views[node].total_bytes - views[node].free_bytes), [12 * GIB, 24 * GIB]);
         assert!(views[0].free_bytes < 8 * GIB && views[0].free_bytes > 7 * GIB);
         // The second datanode may have other disks after a restart.
         nodes.heard(ids[1], &beat(2), start, clock);

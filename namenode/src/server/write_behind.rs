@@ -60,19 +60,38 @@ fn capacity(namenode: &Namenode) -> Result<impl FnOnce() -> Capacity, WireError>
     })
 }
 
-/// The answer to `Query::StatFs`. Free space that cannot be written counts as used.
+/// The answer to `Query::StatFs`. Free space that cannot be written is left out of the size.
 pub fn stat_fs(namenode: &Namenode, view: &dyn View) -> Result<StatFs, Fault> {
     let roster = namenode.state.roster()?;
     let nodes = namenode.nodes.for_statfs(&roster.ids, Instant::now());
     let live = || nodes.iter().filter(|node| node.liveness == Liveness::Live);
     let total_bytes = live().map(|node| node.total_bytes).fold(0, u64::saturating_add);
     let free_bytes = live().map(|node| node.free_bytes).fold(0, u64::saturating_add);
-    let mut stat = query::stat_fs(view, total_bytes, free_bytes)?;
+    let stat = query::stat_fs(view, total_bytes, free_bytes)?;
     let accepting = live().filter(|node| !roster.admin_states.contains_key(&node.node));
     let (replication, min_copies) =
         rows::config(view)?.map_or((1, 1), |config| (config.default_replication, config.min_copies));
     let writable =
         writable_bytes(accepting.map(|node| node.free_bytes).collect(), replication.into(), min_copies.into());
-    stat.free_bytes = if namenode.process.reserve.admit_growth().is_err() { 0 } else { stat.free_bytes.min(writable) };
-    Ok(stat)
+    Ok(limit_free_space(stat, if namenode.process.reserve.admit_growth().is_err() { 0 } else { writable }))
+}
+
+/// Lowers the free space to `writable`, and the size by as much, so that the used space stays the same.
+fn limit_free_space(stat: StatFs, writable: u64) -> StatFs {
+    let unusable = stat.free_bytes.saturating_sub(writable);
+    StatFs { total_bytes: stat.total_bytes.saturating_sub(unusable), free_bytes: stat.free_bytes - unusable, ..stat }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn free_space_that_cannot_be_written_lowers_the_size_and_does_not_count_as_used() {
+        let stat = StatFs { total_bytes: 2400, free_bytes: 2340, files: 7 };
+        let writable = writable_bytes(vec![964, 964, 964, 4128], 3, 2);
+        assert_eq!(limit_free_space(stat, writable), StatFs { total_bytes: 1506, free_bytes: 1446, files: 7 });
+        assert_eq!(limit_free_space(stat, 0), StatFs { total_bytes: 60, free_bytes: 0, files: 7 });
+        assert_eq!(limit_free_space(stat, u64::MAX), stat);
+    }
 }
