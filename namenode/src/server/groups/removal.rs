@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use dfs_meta::inspect::junctions;
 use dfs_meta::machine::groups::GroupsCommand;
+use dfs_meta::machine::groups::removal::may_give_up;
 use dfs_meta::state::rows::groups::{list, removed};
 use dfs_proto::msg::groups::{GroupEntry, GroupsRequest};
 use dfs_proto::{ErrorKind, WireError};
@@ -40,6 +41,8 @@ pub async fn remove(namenode: &Arc<Namenode>, group: u8, accept_loss: bool) -> R
         let request = GroupsRequest::MayRemove { accept_loss };
         let vote = spread::call(namenode, &leader.contact, request, VOTE_DEADLINE).await;
         vote.map_err(|error| transactions::repeatable(WireError::new(error.kind, format!("group {group}: {error}"))))?;
+    } else {
+        namenode.read_long(move |view| may_give_up(view, &entry)).await??;
     }
     let (mut recall, is_lost) = (Recall::new(namenode), leader.is_none());
     while !recall.shared(junctions::delegations).await? {}

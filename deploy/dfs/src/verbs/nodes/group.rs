@@ -58,7 +58,7 @@ struct Remove {
     /// As --purge, but if the group has no leader, delete all its junctions and files, also locked ones
     #[arg(long)]
     accept_loss: bool,
-    /// Do not ask for confirmation on a terminal
+    /// Confirm the removal of a group that has no leader; required without a terminal
     #[arg(short, long)]
     yes: bool,
 }
@@ -107,15 +107,17 @@ async fn retire(context: &Context, dfs: &Dfs, args: &Remove, junctions: &[Vec<u8
                 return Err(Failure::of(error.kind, message));
             }
         }
-        ErrorKind::WouldBlock if args.accept_loss => {
-            if !args.yes && context.out.is_interactive() && !context.out.confirm(&question(group, junctions)).await {
+        ErrorKind::WouldBlock if args.accept_loss && args.yes => {}
+        ErrorKind::WouldBlock if args.accept_loss && context.out.is_interactive() => {
+            if !context.out.confirm(&question(group, junctions)).await {
                 return Err(Failure::failed("cancelled; nothing was removed"));
             }
         }
+        // The group may only be restarting, and group 0 does not know whether it has locked files.
         ErrorKind::WouldBlock => {
             return Err(Failure::from(error).hint(
-                "wait for the group, start it or restore it; only if it is permanently lost, --accept-loss deletes its \
-                 files and the junctions that `dfs junction list` shows",
+                "wait for the group, start it or restore it; only if it is permanently lost, --accept-loss --yes deletes \
+                 its files, also locked ones, and the junctions that `dfs junction list` shows",
             ));
         }
         _ => return Err(error.into()),

@@ -1,7 +1,8 @@
 //! The removal of a metadata group. `consistency/groups.md`, section 18.11.
 
+use dfs_proto::msg::groups::GroupEntry;
 use dfs_proto::msg::junctions::{JunctionId, TargetState};
-use dfs_proto::{ErrorKind, WireError, refusals};
+use dfs_proto::{ErrorKind, InodeId, SnapshotId, WireError, refusals};
 
 use crate::machine::junctions::stubs;
 use crate::machine::tx::{Failure, Tx, refuse};
@@ -52,4 +53,24 @@ pub fn may_remove(view: &dyn View, accept_loss: bool) -> Result<Result<(), WireE
         return Ok(Ok(()));
     };
     Ok(Err(WireError::new(ErrorKind::NotEmpty, reason)))
+}
+
+/// In group 0, for a group that does not respond. Refuses while group 0 knows that the group's data is protected or can be
+/// restored. It does not know the locks on the group's files, or on the snapshots that only the group has.
+pub fn may_give_up(view: &dyn View, entry: &GroupEntry) -> Result<Result<(), WireError>, Fault> {
+    let group = entry.group();
+    let refusal = |reason: String| Ok(Err(WireError::new(ErrorKind::NotEmpty, format!("group {group}: {reason}"))));
+    for ((_, snapshot), _) in protection::protections(view, (InodeId(0), SnapshotId(0)), usize::MAX)? {
+        if junctions::span(view, snapshot)?.is_some_and(|span| span.junctions.iter().any(|it| it.group() == group)) {
+            return refusal("a snapshot with a lock or a hold contains its junctions; see `dfs snapshot list`".into());
+        }
+    }
+    match rows::backups(view)?.pins.iter().rfind(|pin| pin.is_complete() && pin.taken > entry.formed) {
+        Some(pin) => refusal(format!(
+            "the metadata backup {} is newer than the group; restore the group, or release all such backups with \
+             `dfs backup remove`",
+            pin.name
+        )),
+        None => Ok(Ok(())),
+    }
 }

@@ -32,6 +32,8 @@ prints data dfs cat /teams/lost/1
 
 dfs snapshot create whole
 dfs snapshot create own --dir /other
+dfs snapshot hold audit whole
+dfs backup create backups
 echo pending >mnt/teams/lost/new
 kill -9 "$(cat dfs-data/nn1-g1.pid)"
 rm mnt/other/1
@@ -41,10 +43,16 @@ dfs snapshot schedule /other --daily 1
 dfs snapshot lock own --dir /other --for 1h
 refused 1 '^  /teams/lost' script -qec 'dfs group remove 1 --accept-loss' /dev/null <<<n &
 declined=$!
+refused 5 'permanently lost, --accept-loss --yes' dfs group remove 1 --accept-loss &
+unconfirmed=$!
+refused 1 'a lock or a hold' dfs group remove 1 --accept-loss --yes &
+held=$!
 refused 5 'permanently lost, --accept-loss' dfs group remove 1 --purge
-wait $list
-wait $declined
-refused 0 /teams/lost dfs group remove 1 --accept-loss
+for process in $list $declined $unconfirmed $held; do wait "$process"; done
+dfs snapshot release audit whole
+refused 1 'metadata backup .* is newer' dfs group remove 1 --accept-loss --yes
+dfs backup remove backups/*.dfsbackup
+refused 0 /teams/lost dfs group remove 1 --accept-loss --yes
 test -z "$(ls mnt/teams)"
 sync mnt
 eventually has_no_chunks 1
