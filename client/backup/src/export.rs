@@ -76,7 +76,7 @@ pub fn manifest(groups: &[Exported]) -> Manifest {
         bytes: sum(|it| it.census.bytes),
         late: groups.iter().map(|it| it.begun.late).sum(),
         lost_chunks: sum(|it| it.census.lost_chunks),
-        datanodes: datanodes.into_iter().collect(),
+        datanodes: datanodes.into_iter().filter(|node| !census.revoked.contains(node)).collect(),
         epoch,
         metadata,
         indexes: BTreeMap::new(),

@@ -245,6 +245,11 @@ fn interrupted_restores_continue_and_keep_existing_data() {
 }
 
 #[test]
+fn a_full_restore_invites_no_revoked_datanode() {
+    run("revoked_members.sh");
+}
+
+#[test]
 fn the_slips_of_an_operator_are_refused_or_can_be_taken_back() {
     run("operator_slips.sh");
 }

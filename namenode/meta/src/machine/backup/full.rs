@@ -12,7 +12,8 @@ use crate::machine::ops::recover;
 use crate::machine::tx::{Failure, Tx, refuse};
 use crate::machine::{chunks, stripes};
 use crate::state::rows::{
-    self, AdminStateRow, BackupsRow, ChunkRow, DatanodeRow, FullRun, FullRunsRow, LabelsRow, Pin, ReviewRow, StripeRow,
+    self, AdminStateRow, BackupsRow, ChunkRow, DatanodeRow, FullRun, FullRunsRow, LabelsRow, Pin, ReviewRow,
+    RevokedRow, StripeRow,
 };
 use crate::state::view::{Change, Fault, Table, View};
 
@@ -59,6 +60,8 @@ pub struct Census {
     pub bytes: u64,
     pub lost_chunks: u64,
     pub datanodes: Vec<NodeId>,
+    /// A revoked datanode stays registered until it is removed.
+    pub revoked: Vec<NodeId>,
     highest_epoch: u64,
 }
 
@@ -67,6 +70,9 @@ impl Census {
     pub fn add(&mut self, table: Table, key: &[u8], value: &[u8]) -> Result<Option<Stored>, Fault> {
         match table {
             Table::Datanodes => self.datanodes.push(NodeId(rows::key_number::<DatanodeRow>(key, 0)?)),
+            Table::Counters if key == RevokedRow::key().bytes() => {
+                self.revoked = rows::decode::<RevokedRow>(key, value)?.0;
+            }
             Table::LostEnds => self.lost_chunks += 1,
             Table::Chunks => {
                 let (chunk, row) =

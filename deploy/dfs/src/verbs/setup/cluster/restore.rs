@@ -235,12 +235,14 @@ async fn invite(context: &Context, layout: &Layout, args: &Args, source: Source)
     }
     // A datanode loses its key together with the namenode on the same system disk.
     let hosts: Vec<_> = nodes.iter().filter(|it| namenodes.contains(&it.id())).map(|it| it.machine.clone()).collect();
+    let taken_ms = u64::try_from(source.taken.as_millis()).unwrap_or(0);
+    let has_joined_later = |node: &Holder| node.has_joined() && node.stored.certified_ms() > taken_ms;
     nodes.retain(|node| match node.role() {
         Role::Namenode => namenodes.contains(&node.id()),
-        _ if is_full && (node.has_joined() || source.datanodes.contains(&node.id())) => true,
-        // The machine was only prepared, and may not exist.
+        _ if is_full && (source.datanodes.contains(&node.id()) || has_joined_later(node)) => true,
+        // The node was revoked or removed, or its machine was only prepared and may not exist.
         _ if is_full => {
-            context.out.note(format!("{} is not in the backup; invite or remove it afterwards", node.stored.name));
+            context.out.note(format!("{} is not in the backup; if it is new, invite it afterwards", node.stored.name));
             false
         }
         _ => hosts.contains(&node.machine) || args.reinstalled.contains(&node.machine),

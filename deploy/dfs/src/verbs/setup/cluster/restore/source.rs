@@ -7,10 +7,10 @@ use dfs_cli::context::{Context, load_config};
 use dfs_cli::error::{Failure, Result};
 use dfs_cli::layout::Layout;
 use dfs_client::ClusterConfig;
-use dfs_proto::NodeId;
 use dfs_proto::msg::backup::BackupManifest;
 use dfs_proto::msg::group::NamenodeAddr;
 use dfs_proto::msg::groups::GroupId;
+use dfs_proto::{NodeId, Timestamp};
 
 use crate::backup_file::download::Download;
 use crate::backup_file::keyring::Keyring;
@@ -22,6 +22,7 @@ use crate::verbs::recovery::backup::{self, files, full, parts};
 
 pub struct Source {
     pub name: String,
+    pub taken: Timestamp,
     pub parts: Vec<Part>,
     /// Of a full backup.
     pub datanodes: Vec<NodeId>,
@@ -63,7 +64,15 @@ impl Source {
             context.out.warning(format!("cannot read the list of the datanodes' disks: {failure}"));
             DiskList::new()
         });
-        Ok(Source { name: manifest.name, parts, datanodes: Vec::new(), disks, repository: None, key_service: None })
+        Ok(Source {
+            name: manifest.name,
+            taken: manifest.taken,
+            parts,
+            datanodes: Vec::new(),
+            disks,
+            repository: None,
+            key_service: None,
+        })
     }
 
     pub async fn full(context: &Context, file: &Path, key: &Path, name: Option<&str>) -> Result<Source> {
@@ -108,6 +117,7 @@ impl Source {
         let key_service = Some(KeyService::new(&repository, identity).await?);
         Ok(Source {
             name: manifest.name,
+            taken: manifest.taken,
             parts,
             datanodes: manifest.datanodes,
             disks: manifest.disks,
