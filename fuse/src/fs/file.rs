@@ -232,8 +232,19 @@ impl Fs {
             drop(pinned);
             let read = ShortRead { asked: range, end: offset + bytes.len() as u64, size_before };
             Box::pin(self.settle_short_read(inode, read, locked)).await?;
+        } else if bytes.is_empty() {
+            Box::pin(self.require_unmoved(inode)).await?;
         }
         Ok(bytes)
+    }
+
+    /// The end of a file whose tree has moved to another group need not be the end of its copy. Before a cached read
+    /// at the end, the kernel asks for the attributes itself, but a direct read has no other check.
+    async fn require_unmoved(&self, inode: InodeId) -> Result<(), Errno> {
+        match self.dfs.getattr(&Caller::ROOT, inode).await {
+            Err(error) if dfs_client::api::moved::has_moved(&error) => Err(Errno::STALE),
+            _ => Ok(()),
+        }
     }
 
     /// Writes all the bytes and returns their number, or fails. `synced` means that the descriptor has O_DSYNC or

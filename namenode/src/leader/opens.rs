@@ -132,6 +132,12 @@ impl Opens {
         self.known.lock().writable.contains_key(&(inode, session))
     }
 
+    /// Each open file with each session that has it open.
+    pub fn all(&self) -> Vec<(InodeId, SessionId)> {
+        let known = self.known.lock();
+        known.by_inode.iter().flat_map(|(inode, sessions)| sessions.iter().map(|session| (*inode, *session))).collect()
+    }
+
     /// The files that may be open for writing, in order.
     pub fn writable(&self) -> Vec<(InodeId, SessionId)> {
         let mut all: Vec<_> = self.known.lock().writable.keys().copied().collect();

@@ -623,7 +623,7 @@ pub(super) async fn read(
                 }
                 return Ok(match answer {
                     Err(error) => Err(pause::explain(namenode, query, error).await),
-                    Ok(answer) => pause::admit_answer(namenode, query, answer),
+                    Ok(answer) => pause::admit_answer(namenode, query, answer).await,
                 });
             }
         }

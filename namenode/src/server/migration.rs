@@ -140,6 +140,11 @@ async fn switch(namenode: &Arc<Namenode>, request: Switch) -> Result<(), WireErr
     info!(target: "audit", %top, %junction, "tree moved into a junction");
     Box::pin(super::groups::access::send_promptly(namenode, junction.group())).await;
     drop(switching);
+    // The readers of the old files must ask for their attributes again, which the leader now refuses.
+    let open = namenode.opens.all();
+    for (inode, session) in namenode.read_long(move |view| writers::within(view, top, open)).await? {
+        namenode.cache_registry.invalidate(inode, &[session]);
+    }
     transactions::try_finish(&[participant]).await;
     namenode.cache_registry.all_settled().await;
     Ok(())

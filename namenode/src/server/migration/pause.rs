@@ -8,7 +8,7 @@ use dfs_meta::machine::migration::admission::{Intent, affected, is_delegated_to,
 use dfs_meta::state::rows;
 use dfs_meta::state::rows::migration::{Phase, copy_of, migrations, was_moved};
 use dfs_proto::msg::meta::{Answer, Op, Query};
-use dfs_proto::{ErrorKind, InodeId, RequestId, SessionId, WireError, refusals};
+use dfs_proto::{ErrorKind, FileKind, InodeId, RequestId, SessionId, WireError, refusals};
 use tokio::time::{Instant, sleep};
 
 use crate::namenode::Namenode;
@@ -92,16 +92,19 @@ pub async fn explain(namenode: &Namenode, query: &Query, error: WireError) -> Wi
     if has_moved { moved(namenode).await } else { error }
 }
 
-/// Refuses the attributes of an open file that has outlasted its moved tree. A program that follows the file would
-/// otherwise wait forever for the changes that go to its copy.
-pub fn admit_answer(namenode: &Namenode, query: &Query, answer: Answer) -> Result<Answer, WireError> {
-    if let (Query::GetAttr { inode }, Answer::Attr(attr)) = (query, &answer)
-        && attr.nlink == 0
-        && namenode.read(|view| copy_of(view, *inode))?.is_some()
-    {
-        return Err(refusals::moved());
-    }
-    Ok(answer)
+/// Refuses to open a file of a moved tree, and refuses its attributes, also after it has outlasted that tree. A program that
+/// follows the file would otherwise miss the changes that go to its copy.
+pub async fn admit_answer(namenode: &Namenode, query: &Query, answer: Answer) -> Result<Answer, WireError> {
+    let attr = match (query, &answer) {
+        (Query::GetAttr { .. }, Answer::Attr(attr)) => attr,
+        (_, Answer::Opened(opened) | Answer::OpenedAhead { opened, .. }) => &opened.attr,
+        _ => return Ok(answer),
+    };
+    let has_moved = match attr.nlink {
+        0 => namenode.read(|view| copy_of(view, attr.inode))?.is_some(),
+        _ => attr.kind == FileKind::File && phase(namenode, &[attr.inode])? == Some(Phase::Moved),
+    };
+    if has_moved { Err(Box::pin(moved(namenode)).await) } else { Ok(answer) }
 }
 
 /// Precedes each reply with which a client can buffer writes. Either the switch finds this writer, or this finds the seal.

@@ -15,8 +15,16 @@ exec 3<mnt/announced/dir/file
 exec 5<mnt/announced/dir 6<&3
 tail -f mnt/announced/dir/file >tail.log 2>&1 &
 eventually grep old tail.log
+exec 7<mnt/announced/dir/file
+read -r _ <&7
 dfs junction move /announced --group 1
-prints '^(old$|cat: .*Stale)' cat <&3
+prints 'cat: .*Stale' cat <&3
+
+echo "== A reader at the end of a log gets an error instead of missing its new lines"
+echo new | dfs append - /announced/dir/file
+read_on() { python3 -c 'import os; print(os.read(7, 99))'; }
+prints Stale read_on
+exec 7<&-
 
 echo "== A directory that was open during the move does not list as empty"
 # `os.listdir` would call `fstat` first.
@@ -38,7 +46,7 @@ echo new >&4
 exec 4>&-
 dfs junction move /shared --group 1
 prints '^new$' dfs cat /shared/file
-prints '^(new$|cat: .*Stale)' cat <&3
+prints 'cat: .*Stale' cat <&3
 refused 1 'Stale' tee -a /proc/self/fd/3 </dev/null
 
 echo "== Nor does it after the leader has deleted the old tree"
