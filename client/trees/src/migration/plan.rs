@@ -57,6 +57,22 @@ impl Migration<'_> {
         Ok(needed.saturating_sub(dfs.statfs_of_group().await?.free_bytes.saturating_mul(copies)))
     }
 
+    /// Whether the tree has subtree keys, and the trash or a snapshot may have something of it. Both stay in group 0,
+    /// which no longer lets those keys in after the switch.
+    pub async fn hides_history_from_keys(&self) -> Result<bool> {
+        let (dfs, top) = (self.dfs, self.directory().await?);
+        if dfs.is_junction(top) || survey(dfs, top).await?.bindings.iter().all(|binding| binding.keys.is_empty()) {
+            return Ok(false);
+        }
+        let tree = names_of(self.path)?;
+        let snapshots = dfs.unrouted().list_snapshots(&ROOT, None).await?;
+        let has_snapshot = snapshots.into_iter().any(|snapshot| {
+            names_of(&snapshot.path).is_ok_and(|other| other.starts_with(&tree) || tree.starts_with(&other))
+                && Record::parse(snapshot).is_none_or(|record| record.kind == Kind::Saved)
+        });
+        Ok(has_snapshot || dfs.admin().status_any().await?.trash.is_some_and(|trash| trash.keep_s > 0))
+    }
+
     /// Zero if the tree is gone, or if removals interrupt every walk.
     async fn stored_bytes(&self, top: InodeId) -> Result<u64> {
         for _ in 0..WALK_ATTEMPTS {

@@ -35,6 +35,9 @@ pub struct Args {
     /// Start even if the copy seems too large for the free space
     #[arg(long)]
     no_space_check: bool,
+    /// Move even if the tree's subtree keys lose access to its earlier snapshots and its trash
+    #[arg(long)]
+    leave_history: bool,
     /// Remove the copy of an unfinished move
     #[arg(long, conflicts_with_all = ["dry_run", "copy_only"])]
     abort: bool,
@@ -83,6 +86,9 @@ pub async fn run(context: &Context, remote: &Remote, args: &Args) -> Result {
     let migration = Migration { dfs, path: &bytes, group, pauses, copied_bytes: &copied_bytes, report: &report };
     if !args.no_space_check {
         require_space(context, &migration).await.map_err(|failure| failure.at(&path))?;
+    }
+    if !args.leave_history && !args.copy_only {
+        require_no_hidden_history(context, &migration).await.map_err(|failure| failure.at(&path))?;
     }
     let top = remote.stat(&path).await?.inode;
     let mounts = match args.copy_only {
@@ -140,6 +146,16 @@ async fn require_space(context: &Context, migration: &Migration<'_>) -> Result {
     let text = format!("the datanodes lack {} for a second copy of the tree", units::human(missing));
     Err(Failure::of(ErrorKind::NoSpace, text)
         .hint("free some space, or use `--no-space-check` if hard links or erasure coding make the copy smaller"))
+}
+
+async fn require_no_hidden_history(context: &Context, migration: &Migration<'_>) -> Result {
+    let asked = context.interrupt.run_until_cancelled(Box::pin(migration.hides_history_from_keys()));
+    if !asked.await.ok_or_else(Failure::interrupted)?? {
+        return Ok(());
+    }
+    Err(Failure::failed("the tree's subtree keys would lose access to its earlier snapshots and its trash")
+        .cause("those stay in group 0, and an administrator can still restore from them")
+        .hint("let the keys' holders restore what they need, and then pass `--leave-history`"))
 }
 
 /// Warns of the mounts on which programs can fail after the switch, and returns them.

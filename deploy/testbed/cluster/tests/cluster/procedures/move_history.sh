@@ -21,7 +21,8 @@ dfs quota set /p/t/x --bytes 1G
 dfs snapshot create before --dir /p
 as mover junction move /p/t --group 1 --copy-only
 dfs snapshot create during
-as mover junction move /p/t --group 1
+refused 1 'subtree keys would lose access' as mover junction move /p/t --group 1
+as mover junction move /p/t --group 1 --leave-history
 [[ $(dfs quota list) != *'<inode'* ]]
 
 for snapshot in empty before during; do refused 1 'has moved' dfs undo /p --snapshot $snapshot --by mover; done
@@ -66,7 +67,7 @@ dfs clone /owned/file /home/third --snapshot old
 dfs mkdir -p /q/j
 echo text | dfs -q put - /q/j/file
 dfs -q cluster key j --subtree /q/j >/dev/null
-dfs junction move /q/j --group 1
+dfs junction move /q/j --group 1 --leave-history
 dfs snapshot create moved --dir /q
 as mover rm -r /q/j
 eventually is_refused as j ls /

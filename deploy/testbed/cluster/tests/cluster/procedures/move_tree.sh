@@ -3,7 +3,7 @@
 . "$(dirname "$0")/sites.sh"
 
 tree=/buckets/bucket
-move() { dfs junction move "$tree" --group 1 "$@"; }
+move() { dfs junction move "$tree" --group 1 --leave-history "$@"; }
 team() { dfs --cluster dfs-data/audio/cluster.toml "$@"; }
 full() { dfs backup full "$1" offsite.toml "${@:2}"; }
 has_lines() { test "$(wc -l <"expected/$1/log")" -ge "$2"; }
@@ -66,7 +66,7 @@ echo "== A killed command and an open file leave the tree in use (at $SECONDS s)
 bucket >bucket.before
 files >files.before
 exec 3>>team/open
-dfs junction move $tree --group 1 &
+dfs junction move $tree --group 1 --leave-history &
 eventually prints mirror-sent dfs snapshot list $tree
 kill -KILL $!
 wait $! || test $? = 137
