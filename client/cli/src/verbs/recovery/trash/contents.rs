@@ -183,6 +183,17 @@ impl Contents {
         self.silence.clone().unwrap_or_else(|| not_here(path))
     }
 
+    /// As `not_here`, for a path whose last name is `name`. Vim renames a file to `NAME~` before it saves the new content,
+    /// and then removes that, so the trash has the old content under the other name.
+    pub fn no_version(&self, directories: &[InodeId], path: &DfsPath, name: &Name) -> Failure {
+        match Name::new([name.as_bytes(), b"~"].concat()) {
+            Ok(backup) if !self.versions(directories, &backup).is_empty() => self.not_here(path).cause(format!(
+                "the trash has {path}~, which is what editors call the previous version; restore that path instead"
+            )),
+            _ => self.not_here(path),
+        }
+    }
+
     pub fn is_removed_junction(&self, remote: &Remote, directory: InodeId) -> bool {
         remote.dfs.is_junction(directory) && !self.attached.contains(&directory)
     }

@@ -52,7 +52,9 @@ fn may_be_named(names: &HashSet<&[u8]>, entry: &DirEntry, removed: &Removed) -> 
         }
         None => {
             let name = removed.name.as_bytes();
-            names.contains(name) || name.ends_with(format!("~{}", removed.inode.0).as_bytes())
+            // The error for a missing file names an editor's backup of it.
+            let is_backup = name.strip_suffix(b"~").is_some_and(|saved| names.contains(saved));
+            names.contains(name) || is_backup || name.ends_with(format!("~{}", removed.inode.0).as_bytes())
         }
     }
 }

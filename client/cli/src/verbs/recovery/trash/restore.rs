@@ -256,8 +256,9 @@ impl<'a> Plan<'a> {
         times: &TrashTimes,
     ) -> Result<Plan<'a>> {
         let (above, name) = path.split().ok_or_else(|| contents.not_here(path))?;
-        let versions = contents.all_versions(&contents.directories(remote, &above).await?, name);
-        let version = versions.get(args.before).ok_or_else(|| contents.not_here(path))?;
+        let directories = contents.directories(remote, &above).await?;
+        let versions = contents.all_versions(&directories, name);
+        let version = versions.get(args.before).ok_or_else(|| contents.no_version(&directories, path, name))?;
         let (path, (parent, name)) = match &args.to {
             None => (path, (put_back_directories(remote, contents, &above, times).await?, name.clone())),
             Some(to) => (to, remote.place(to).await?),

@@ -108,6 +108,9 @@ is 2 sizes /listed/d/f
 dfs rm -r /listed/d
 is '2 4' sizes /listed/d/f
 says 3 'not found in the trash' dfs trash list /listed/d/never
+dfs touch /listed/edited~
+dfs rm /listed/edited~
+says 3 'the trash has /listed/edited~' dfs trash restore /listed/edited
 ! dfs trash list /listed/kept 2>log; grep -q 'not a directory' log
 "#;
 
