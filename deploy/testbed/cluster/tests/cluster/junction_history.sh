@@ -121,6 +121,12 @@ as 2001 'mv far/open/moved team/b'
 warns "/team/b  (left as it is: " dfs undo /team --snapshot good --by user:2001
 equal "$(cat "$mnt"/team/* | xargs)" "text only"
 
+echo "== A new file in a junction keeps no encrypted copy"
+dfs snapshot remove good --dir /team
+dfs snapshot create good --dir /team
+as 2003 'for file in team/*; do base64 $file > $file.enc && rm -f $file; done; echo pay > far/open/note'
+equal "$(conflicts /team user:2003) $(files /team)" " a b"
+
 echo "== An interrupted undo says so, and continues when it is repeated"
 dfs mkdir /deep
 dfs junction add /deep/j --group 1
