@@ -31,6 +31,10 @@ within $base dfs trash
 for path in /second /gone /kept; do within $base dfs trash restore $path; done
 ls $M/{second,kept/sub/f,gone/sub/f}
 equal "$(dfs --json trash | jq .entries)" 8202
+mkdir -p $M/real/dir; touch $M/real/dir/f; ln -s real $M/link; sync $M
+dfs rm -r /link /real/dir
+dfs trash restore /link /link/dir
+ls $M/real/dir/f
 "#;
 
 #[test]

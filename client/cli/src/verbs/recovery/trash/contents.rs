@@ -161,6 +161,10 @@ impl Contents {
         Ok(())
     }
 
+    pub fn has_symlink(&self) -> bool {
+        self.places.values().flat_map(BTreeMap::values).flatten().any(|kept| kept.attr.kind == FileKind::Symlink)
+    }
+
     /// Gives the entries of moved directories to their copies.
     fn after_moves(self, moved: &[MovedDirectory]) -> Contents {
         let copies: HashMap<_, _> = moved.iter().map(|it| (it.original, it.copy)).collect();

@@ -17,6 +17,12 @@ use crate::path::DfsPath;
 use crate::remote::Remote;
 
 pub async fn load(remote: &Remote, paths: &[DfsPath]) -> Result<Contents> {
+    let contents = load_trees(remote, paths).await?;
+    // A later operand can lead through a link that an earlier one restores, and so to any directory.
+    if paths.len() > 1 && contents.has_symlink() { Contents::load(remote, paths).await } else { Ok(contents) }
+}
+
+async fn load_trees(remote: &Remote, paths: &[DfsPath]) -> Result<Contents> {
     let names: HashSet<&[u8]> = paths.iter().flat_map(DfsPath::names).map(Name::as_bytes).collect();
     let (mut contents, mut outline) = (Contents::without_entries(remote, paths).await?, Outline::default());
     let first_pass = contents.read(remote, |bin, entry, removed| {
