@@ -265,6 +265,10 @@ impl Copying {
         Ok(Claim { copying: self.clone(), chunk })
     }
 
+    pub(super) fn writes_to(&self, volume: usize) -> bool {
+        self.0.lock().values().any(|target| target.number == volume)
+    }
+
     pub(super) fn volume_of(&self, chunk: ChunkId) -> Option<Arc<Volume>> {
         self.0.lock().get(&chunk).cloned()
     }

@@ -300,8 +300,9 @@ impl Store {
     pub fn retire_volume(&self, number: usize) -> Result<bool, VolumeError> {
         let mut register = self.register.lock();
         let Some(volume) = self.volumes.read().get(number).cloned() else { return Ok(false) };
-        // A volume that is still being scanned only looks empty.
-        if !volume.is_draining() || !volume.is_scanned() || !self.chunks.on_volume(number).is_empty() {
+        // A volume that is still being scanned only looks empty, and so does one that is receiving a copy.
+        let may_get_replicas = !volume.is_scanned() || self.copying.writes_to(number);
+        if !volume.is_draining() || may_get_replicas || !self.chunks.on_volume(number).is_empty() {
             return Ok(false);
         }
         self.retire(&mut register, &volume).map(|()| true)
