@@ -74,6 +74,8 @@ impl Store {
                 self.correct_index(volume, *chunk, record.copied(), &found);
             }
         }
+        // The leader trusts the free space of a scanned volume, which includes the trash. Maintenance repeats a failed listing.
+        drop(volume.trash.list_once());
         volume.index.scanned(files.len() as u64);
         volume.set_scanned();
         // If the volume failed during the scan, the replicas that were found afterwards are lost too.

@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::volume::Volume;
 use super::watch::Watchdog;
 use super::{Store, StoreError};
 
-/// The `trash/` directory of one volume. It is listed before the first purge, and then tracked in memory.
+/// The `trash/` directory of one volume. It is listed during the scan or before the first purge, and then tracked in memory.
 pub struct Trash {
     dir: PathBuf,
     /// The bytes of each file, by time of deletion and name.
@@ -46,11 +46,7 @@ impl Trash {
 
     /// Removes the oldest file if it was deleted at `before_s` or earlier, and returns the bytes freed.
     pub fn purge_oldest(&self, before_s: u64, watch: &Watchdog) -> io::Result<Option<u64>> {
-        let mut listed = self.listed.lock();
-        if !*listed {
-            self.list()?;
-            *listed = true;
-        }
+        let _listed = self.list_once()?;
         let oldest = self.files.lock().keys().next().filter(|(at_s, _)| *at_s <= before_s).cloned();
         let Some(oldest) = oldest else { return Ok(None) };
         let _pending = watch.begin();
@@ -68,6 +64,16 @@ impl Trash {
         let bytes = files.remove(&oldest).unwrap_or(0);
         self.bytes.fetch_sub(bytes, Ordering::Relaxed);
         Ok(Some(if removed { bytes } else { 0 }))
+    }
+
+    /// Until this has run, `bytes` leaves out the files from before the start.
+    pub fn list_once(&self) -> io::Result<MutexGuard<'_, bool>> {
+        let mut listed = self.listed.lock();
+        if !*listed {
+            self.list()?;
+            *listed = true;
+        }
+        Ok(listed)
     }
 
     fn list(&self) -> io::Result<()> {

@@ -135,11 +135,13 @@ fn the_index_is_rewritten_when_most_records_are_superseded() {
 }
 
 #[test]
-fn the_trash_is_listed_once_after_the_start_and_again_on_request() {
+fn the_trash_is_listed_once_at_the_start_and_again_on_request() {
     let rig = Rig::with_volumes(1);
     let trash = rig.config.volumes[0].join("trash");
-    let store = rig.open();
+    drop(rig.open());
     fs::write(trash.join("5-before.chunk"), "x").unwrap();
+    let store = rig.open();
+    assert!(store.trash_bytes() > 0);
     maintain(&store, 10);
     fs::write(trash.join("5-after.chunk"), "x").unwrap();
     maintain(&store, 10);
