@@ -13,6 +13,7 @@ use dfs_meta::inspect::health::Known;
 use dfs_meta::machine::transactions::is_client_change;
 use dfs_meta::state::rows::{self, NodeDigestRow};
 use dfs_meta::{Command, Fault, Outcome, Reply, View};
+use dfs_planner::pressure::Pressure;
 use dfs_planner::repair::{NodeView, Survey};
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::{ChunkId, ClusterId, ErrorKind, NodeId, WireError, release};
@@ -335,6 +336,11 @@ impl Namenode {
     /// All datanodes as the repair planner sees them.
     pub fn node_views(&self, view: &dyn View) -> Result<Vec<NodeView>, Fault> {
         Ok(self.nodes.for_repair(&self.datanodes(view)?, &rows::admin_states(view)?, Instant::now()))
+    }
+
+    pub fn pressure(&self, view: &dyn View) -> Result<Pressure, Fault> {
+        let Some(config) = rows::config(view)? else { return Ok(Pressure::Ample) };
+        Ok(Pressure::of(&self.node_views(view)?, config.default_replication, config.min_copies))
     }
 
     /// Every registered datanode.

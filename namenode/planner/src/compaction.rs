@@ -135,11 +135,11 @@ pub fn space(nodes: &[placement::NodeView], copies: u8) -> u32 {
     least.saturating_sub(INDEX_BYTES).min(u64::from(CHUNK_MAX)) as u32
 }
 
-/// The datanodes with their free space increased by the reserve that compactions may use. Only half of the reserve is
-/// counted, because datanodes do not report it, and other files may have taken some.
+/// The datanodes with their free space increased by the reserve that compactions may use. Datanodes do not report
+/// their reserve, and other files may have taken some, so a compaction can fail. The next one is then smaller.
 pub fn with_reserves(nodes: &[placement::NodeView]) -> Vec<placement::NodeView> {
     let with_reserve = |node: &placement::NodeView| {
-        let lent = node.total_bytes / RESERVE_SHARE / 2;
+        let lent = node.total_bytes / RESERVE_SHARE;
         let (free_bytes, most_free_bytes) = (node.free_bytes + lent, node.most_free_bytes + lent);
         placement::NodeView { free_bytes, most_free_bytes, ..node.clone() }
     };

@@ -10,6 +10,7 @@ pub mod compaction;
 pub mod erasure;
 pub mod groups;
 pub mod placement;
+pub mod pressure;
 pub mod reconcile;
 pub mod repair;
 pub mod retention;

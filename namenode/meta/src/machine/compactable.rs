@@ -14,6 +14,8 @@ pub const SMALL_BYTES: u32 = 2 << 20;
 pub enum Purpose {
     /// To free the dead bytes of mostly dead chunks.
     Reclaim,
+    /// To free the dead bytes of chunks of which more than a tenth is dead. Only a shortage of space justifies that.
+    ReclaimUrgently,
     /// To replace many small chunks by one.
     Merge,
     /// To put a file's scattered extents in order.
@@ -25,12 +27,21 @@ pub enum Purpose {
 impl Purpose {
     /// Whether the chunk's row alone makes it a candidate.
     pub fn selects(self, row: &ChunkRow) -> bool {
-        is_in_use(row)
-            && match self {
-                Purpose::Reclaim => row.live_bytes.saturating_mul(2) < u64::from(row.len),
-                Purpose::Merge => row.len < SMALL_BYTES,
-                Purpose::Defragment | Purpose::Separate => false,
-            }
+        is_in_use(row) && self.is_worthwhile(row.live_bytes, row.len)
+    }
+
+    /// Whether a chunk with these sizes is worth copying.
+    pub fn is_worthwhile(self, live_bytes: u64, len: u32) -> bool {
+        match self {
+            Purpose::Reclaim => live_bytes.saturating_mul(2) < u64::from(len),
+            Purpose::ReclaimUrgently => live_bytes.saturating_mul(10) < 9 * u64::from(len),
+            Purpose::Merge => len < SMALL_BYTES,
+            Purpose::Defragment | Purpose::Separate => false,
+        }
+    }
+
+    pub fn frees_space(self) -> bool {
+        matches!(self, Purpose::Reclaim | Purpose::ReclaimUrgently)
     }
 }
 

@@ -25,6 +25,7 @@ const ATTEMPTS_MAX: usize = 8;
 
 /// The search for chunks with shared bytes reads about this many rows at a time, and then pauses.
 const SHARED_ROWS: usize = 2048;
+const SHARED_ROWS_WHEN_URGENT: usize = 64 << 10;
 const SHARED_PAUSE: Duration = Duration::from_secs(2);
 
 /// All times are durations since a moment of the caller's choice.
@@ -90,20 +91,25 @@ impl Backlog {
         Ok(())
     }
 
-    /// Continues a slow walk over all chunks, which finds those that are mostly dead if the bytes that clones and
-    /// snapshots share count once. Their rows do not show that.
+    /// Continues a slow walk over all chunks, which finds those that have enough dead bytes if the bytes that clones and
+    /// snapshots share count once. Their rows do not show that. The index and the hints leave out the candidates for
+    /// `ReclaimUrgently`, which can be most chunks, so for that purpose the walk finds all.
     pub fn find_shared(&mut self, view: &dyn View, now: Duration) -> Result<(), Fault> {
         if now < self.shared.1 {
             return Ok(());
         }
         let ((page, mut next), mut read) = (rows::chunks_from(view, self.shared.0, SHARED_ROWS)?, 0);
+        let is_urgent = self.purpose == Purpose::ReclaimUrgently;
+        let rows_max = if is_urgent { SHARED_ROWS_WHEN_URGENT } else { SHARED_ROWS };
         for (chunk, row) in page {
-            if read >= SHARED_ROWS {
+            if read >= rows_max {
                 next = Some(chunk);
                 break;
             }
-            if shared::few_live_bytes(view, chunk, &row, &mut read)?.is_some() {
-                self.update(chunk, shared::source(view, chunk)?, now);
+            if (is_urgent && self.purpose.selects(&row))
+                || shared::few_live_bytes(view, chunk, &row, self.purpose, &mut read)?.is_some()
+            {
+                self.update(chunk, shared::source(view, chunk, self.purpose)?, now);
             }
         }
         self.shared = (next.unwrap_or_default(), now + SHARED_PAUSE);
@@ -167,8 +173,11 @@ impl Backlog {
     fn verify(&mut self, view: &dyn View, chosen: &[Candidate], now: Duration) -> Result<bool, Fault> {
         let mut unchanged = true;
         for Candidate { chunk, .. } in chosen {
-            let current =
-                if self.purpose == Purpose::Reclaim { shared::source(view, *chunk)? } else { source(view, *chunk)? };
+            let current = if self.purpose.frees_space() {
+                shared::source(view, *chunk, self.purpose)?
+            } else {
+                source(view, *chunk)?
+            };
             unchanged &= current.as_ref() == self.entries.get(chunk).map(|(source, _)| source);
             self.update(*chunk, current, now);
         }

@@ -13,17 +13,18 @@ const FILES_MAX: usize = 1024;
 /// The extents that are read for one chunk, including those in other chunks. As many pre-images are read.
 const EXTENTS_MAX: usize = 16 << 10;
 
-/// The bytes of a chunk that files and snapshots use, if that is less than half although its row says more. Adds the rows
-/// that it reads to `read`.
+/// The bytes of a chunk that files and snapshots use, if they are few enough for `purpose` although its row says more.
+/// Adds the rows that it reads to `read`.
 ///
 /// The result is an upper bound. Only the pre-images of the chunk's present files are read, and all others count in full.
 pub(super) fn few_live_bytes(
     view: &dyn View,
     chunk: ChunkId,
     row: &ChunkRow,
+    purpose: Purpose,
     read: &mut usize,
 ) -> Result<Option<u64>, Fault> {
-    if !row.is_sealed() || row.len < SMALL_BYTES || row.live_bytes == 0 || Purpose::Reclaim.selects(row) {
+    if !row.is_sealed() || row.len < SMALL_BYTES || row.live_bytes == 0 || purpose.selects(row) {
         return Ok(None);
     }
     let mut files = Vec::new();
@@ -32,7 +33,7 @@ pub(super) fn few_live_bytes(
         files.len() <= FILES_MAX
     })?;
     *read += files.len();
-    if files.len() > FILES_MAX || files.iter().any(|(_, bytes)| bytes * 2 >= u64::from(row.len)) {
+    if files.len() > FILES_MAX || files.iter().any(|(_, bytes)| !purpose.is_worthwhile(*bytes, row.len)) {
         return Ok(None);
     }
     let (mut ranges, mut extents) = (Vec::new(), 0);
@@ -71,13 +72,13 @@ pub(super) fn few_live_bytes(
         live_bytes += u64::from(end.saturating_sub(start.max(reached)));
         reached = reached.max(end);
     }
-    Ok(Some(live_bytes).filter(|live_bytes| live_bytes * 2 < u64::from(row.len)))
+    Ok(Some(live_bytes).filter(|live_bytes| purpose.is_worthwhile(*live_bytes, row.len)))
 }
 
-/// As [`super::source`], with shared bytes counted once if that makes the chunk mostly dead.
-pub(super) fn source(view: &dyn View, chunk: ChunkId) -> Result<Option<Source>, Fault> {
+/// As [`super::source`], with shared bytes counted once if that makes the chunk a candidate for `purpose`.
+pub(super) fn source(view: &dyn View, chunk: ChunkId, purpose: Purpose) -> Result<Option<Source>, Fault> {
     let Some(mut source) = super::source(view, chunk)? else { return Ok(None) };
-    source.row.live_bytes = few_live_bytes(view, chunk, &source.row, &mut 0)?.unwrap_or(source.row.live_bytes);
+    source.row.live_bytes = few_live_bytes(view, chunk, &source.row, purpose, &mut 0)?.unwrap_or(source.row.live_bytes);
     Ok(Some(source))
 }
 
@@ -99,9 +100,16 @@ mod tests {
 
     #[test]
     fn bytes_that_clones_share_count_once() {
-        for (clones, size_bytes, is_compacted) in
-            [(3, 3 * MIB, true), (3, 5 * MIB, true), (9, 3 * MIB, true), (3, 10 * MIB, false)]
-        {
+        for (purpose, clones, size_bytes, is_compacted) in [
+            (Purpose::Reclaim, 3, 3 * MIB, true),
+            (Purpose::Reclaim, 3, 5 * MIB, true),
+            (Purpose::Reclaim, 9, 3 * MIB, true),
+            (Purpose::Reclaim, 3, 10 * MIB, false),
+            (Purpose::ReclaimUrgently, 0, 17 * MIB, true),
+            (Purpose::ReclaimUrgently, 0, 18 * MIB, false),
+            (Purpose::ReclaimUrgently, 3, 17 * MIB, true),
+            (Purpose::ReclaimUrgently, 3, 18 * MIB, false),
+        ] {
             let (mut rig, len) = (Rig::new(), 20 * MIB);
             let source = rig.write_new(InodeId::ROOT, "original", len as u32);
             let mut files = vec![source];
@@ -115,7 +123,7 @@ mod tests {
             for file in &files {
                 rig.set_attr(*file, SetAttr { size_bytes: Some(size_bytes), ..SetAttr::default() }).unwrap();
             }
-            let (mut backlog, busy) = (Backlog::new(Purpose::Reclaim), BTreeSet::new());
+            let (mut backlog, busy) = (Backlog::new(purpose), BTreeSet::new());
             backlog.find_shared(&rig.state, Duration::ZERO).unwrap();
             let plan = backlog.plan(&rig.state, &all_well(&busy), Duration::ZERO).unwrap();
             assert_eq!(plan.is_some(), is_compacted);

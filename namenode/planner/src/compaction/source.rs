@@ -64,6 +64,8 @@ impl Source {
     pub(super) fn suits(&self, purpose: Purpose) -> bool {
         match purpose {
             Purpose::Reclaim => purpose.selects(&self.row),
+            // The replicas of the new chunk could take more space than the member frees.
+            Purpose::ReclaimUrgently => purpose.selects(&self.row) && !self.in_stripe,
             Purpose::Merge => purpose.selects(&self.row) && !self.in_stripe && !self.has_pre_images,
             Purpose::Defragment | Purpose::Separate => !self.in_stripe && !self.has_pre_images,
         }

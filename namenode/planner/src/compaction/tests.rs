@@ -62,9 +62,9 @@ fn where_disks_are_nearly_full_few_go_together() {
     nodes[2].writable = false;
     assert_eq!(space(&nodes, 3) / MIB, 3);
     assert_eq!(space(&[], 1), 0);
-    // Even full datanodes have space for a compaction: half of their reserve, which is a twentieth of the disk.
+    // Even full datanodes have space for a compaction: their reserve, which is a twentieth of the disk.
     let full = [1, 2, 3].map(|number| placement::NodeView { total_bytes: 400 << 20, ..node(number, 0) });
-    assert_eq!((space(&full, 3), space(&with_reserves(&full), 3) / MIB), (0, 8));
+    assert_eq!((space(&full, 3), space(&with_reserves(&full), 3) / MIB), (0, 18));
 }
 
 #[test]

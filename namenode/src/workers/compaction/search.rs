@@ -10,6 +10,7 @@ use dfs_meta::state::rows::{self, CompactionRow};
 use dfs_meta::{Fault, View};
 use dfs_planner::compaction::{self, Backlog, Candidate, CompactionPlan, Conditions, Index, separate};
 use dfs_planner::placement::{self, NodeView, Wanted};
+use dfs_planner::pressure::Pressure;
 use dfs_proto::limits::{CHUNK_MAX, REPLICATION_MAX};
 use dfs_proto::placement::Rule;
 use dfs_proto::{ChunkId, NodeId};
@@ -75,11 +76,13 @@ fn wanted<'a>(plan: &CompactionPlan, avoid: &'a [NodeId]) -> Wanted<'a> {
 pub struct Search {
     began: Instant,
     mostly_dead: Backlog,
+    /// Filled and used only while space is short.
+    partly_dead: Backlog,
     small: Backlog,
     regions: Regions,
     mixed: separate::Walk,
     /// The purposes take turns, so that none starves.
-    turns: [Purpose; 4],
+    turns: [Purpose; 5],
     /// When each chunk was last the source of an abandoned compaction.
     given_up: BTreeMap<ChunkId, Instant>,
     /// Compactions abandoned since the last success.
@@ -93,10 +96,11 @@ impl Search {
         Search {
             began: now,
             mostly_dead: Backlog::new(Purpose::Reclaim),
+            partly_dead: Backlog::new(Purpose::ReclaimUrgently),
             small: Backlog::new(Purpose::Merge),
             regions: Regions::default(),
             mixed: separate::Walk::default(),
-            turns: [Purpose::Reclaim, Purpose::Merge, Purpose::Defragment, Purpose::Separate],
+            turns: [Purpose::Reclaim, Purpose::ReclaimUrgently, Purpose::Merge, Purpose::Defragment, Purpose::Separate],
             given_up: BTreeMap::new(),
             failures: 0,
             rules: None,
@@ -136,12 +140,22 @@ impl Search {
         let now = Instant::now();
         self.given_up.retain(|_, time| now < *time + GIVEN_UP);
         let Timers { compaction_after_ms, merge_after_ms, .. } = namenode.process.config.timers;
-        for (backlog, timer_ms) in [(&mut self.mostly_dead, compaction_after_ms), (&mut self.small, merge_after_ms)] {
+        for (backlog, timer_ms) in [
+            (&mut self.mostly_dead, compaction_after_ms),
+            (&mut self.partly_dead, compaction_after_ms),
+            (&mut self.small, merge_after_ms),
+        ] {
             if let Some(before) = (now - self.began).checked_sub(Duration::from_millis(timer_ms) + EVICT_AFTER) {
                 backlog.evict(before);
             }
         }
         self.catch_up(view, hinted, index, now - self.began)?;
+        let is_short = namenode.pressure(view)? > Pressure::Ample;
+        let is_compressed = namenode.term.savings.total().saved_bytes() > 0;
+        let runs = |purpose| may_run(purpose, is_short, is_compressed);
+        if runs(Purpose::ReclaimUrgently) {
+            self.partly_dead.find_shared(view, now - self.began)?;
+        }
 
         let (roster, under_way) = (namenode.state.roster()?, rows::compactions(view)?);
         let live: BTreeSet<NodeId> = roster.ids.iter().copied().filter(|node| namenode.is_live(*node)).collect();
@@ -157,7 +171,8 @@ impl Search {
         while under_way.len() + starts.len() < slots(cluster.live.len()) && misses < self.turns.len() {
             let purpose = self.turns[0];
             self.turns.rotate_left(1);
-            let Some((plan, nodes)) = self.plan(namenode, view, &cluster, purpose, now)? else {
+            let planned = if runs(purpose) { self.plan(namenode, view, &cluster, purpose, now)? } else { None };
+            let Some((plan, nodes)) = planned else {
                 misses += 1;
                 continue;
             };
@@ -222,7 +237,7 @@ impl Search {
         let mut nodes = cluster.available();
         let (ordinary, any_ripe) = (Rooms::of(&nodes), Cell::new(false));
         // The other purposes run only while there is ample free space.
-        let failures = if purpose == Purpose::Reclaim { self.failures } else { 0 };
+        let failures = if purpose.frees_space() { self.failures } else { 0 };
         let is_ripe = |candidate: &Candidate, purpose: Purpose, waited: Duration| {
             let standing = Standing {
                 waited,
@@ -247,22 +262,35 @@ impl Search {
         };
         let mut plan = match (purpose, elapsed.checked_sub(Duration::from_millis(timers.compaction_after_ms))) {
             (Purpose::Reclaim, _) => self.mostly_dead.plan(view, &conditions, elapsed)?,
+            (Purpose::ReclaimUrgently, _) => self.partly_dead.plan(view, &conditions, elapsed)?,
             (Purpose::Merge, _) => self.small.plan(view, &conditions, elapsed)?,
             (Purpose::Defragment, Some(before)) => self.regions.plan(view, &conditions, before)?,
             (Purpose::Defragment, None) => None,
             (Purpose::Separate, _) => self.mixed.plan(view, &conditions, elapsed)?,
         };
-        if plan.is_none() && purpose == Purpose::Reclaim && ordinary.get(REPLICATION_MAX) < CHUNK_MAX {
+        if plan.is_none() && purpose.frees_space() && ordinary.get(REPLICATION_MAX) < CHUNK_MAX {
             nodes = compaction::with_reserves(&nodes);
             let with_reserves = Rooms::of(&nodes);
             let space = |copies: u8| share(with_reserves.get(copies), failures);
-            plan = self.mostly_dead.plan(view, &Conditions { space: &space, ..conditions }, elapsed)?;
+            let backlog = if purpose == Purpose::Reclaim { &mut self.mostly_dead } else { &mut self.partly_dead };
+            plan = backlog.plan(view, &Conditions { space: &space, ..conditions }, elapsed)?;
         }
         if plan.is_none() && failures > 0 && any_ripe.get() {
             // No candidate fits the share that the failures have left.
             self.failures = 0;
         }
         Ok(plan.map(|plan| (plan, nodes)))
+    }
+}
+
+/// Whether compactions of this purpose suit the state of the disks.
+fn may_run(purpose: Purpose, is_short: bool, is_compressed: bool) -> bool {
+    match purpose {
+        // The new chunk is plain, so it could take more space than compressed sources free.
+        Purpose::ReclaimUrgently => is_short && !is_compressed,
+        // It leaves dead bytes behind.
+        Purpose::Defragment => !is_short,
+        Purpose::Reclaim | Purpose::Merge | Purpose::Separate => true,
     }
 }
 
@@ -337,12 +365,12 @@ impl Standing {
     fn is_ripe(self, purpose: Purpose, timers: &Timers) -> bool {
         let rested = |wait: Duration| self.since_failure.is_none_or(|since| since >= wait);
         if self.full {
-            return purpose == Purpose::Reclaim && !self.pinned && rested(GIVEN_UP_WHEN_FULL);
+            return purpose.frees_space() && !self.pinned && rested(GIVEN_UP_WHEN_FULL);
         }
         let is_due = match purpose {
             Purpose::Reclaim => self.waited >= Duration::from_millis(timers.compaction_after_ms),
             Purpose::Merge => self.waited >= Duration::from_millis(timers.merge_after_ms),
-            Purpose::Defragment => !self.pinned,
+            Purpose::ReclaimUrgently | Purpose::Defragment => !self.pinned,
             Purpose::Separate => true,
         };
         is_due && !self.short && rested(GIVEN_UP)
@@ -380,6 +408,27 @@ mod tests {
         assert_eq!(ripe(Standing { since_failure: Some(Duration::ZERO), ..full }), [false; 3]);
         assert_eq!(ripe(Standing { since_failure: Some(GIVEN_UP_WHEN_FULL), ..full }), [true, false, false]);
         assert_eq!([0, 2, 99].map(|failures| share(64 << 20, failures)), [64 << 20, 4 << 20, 0]);
+    }
+
+    #[test]
+    fn a_mostly_live_chunk_is_copied_at_once_unless_a_backup_would_keep_it() {
+        for full in [false, true] {
+            let is_ripe = |pinned| {
+                Standing { full, pinned, ..Standing::default() }.is_ripe(Purpose::ReclaimUrgently, &Timers::default())
+            };
+            assert_eq!([false, true].map(is_ripe), [true, false]);
+        }
+    }
+
+    #[test]
+    fn a_shortage_starts_urgent_reclaiming_unless_replicas_are_compressed() {
+        let running = |is_short, is_compressed| {
+            [Purpose::Reclaim, Purpose::ReclaimUrgently, Purpose::Defragment]
+                .map(|purpose| may_run(purpose, is_short, is_compressed))
+        };
+        assert_eq!(running(false, false), [true, false, true]);
+        assert_eq!(running(true, false), [true, true, false]);
+        assert_eq!(running(true, true), [true, false, false]);
     }
 
     #[test]
