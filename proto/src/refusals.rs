@@ -24,10 +24,12 @@ pub enum Reason {
     Moved,
     /// Only its trash or its metadata backups keep a metadata group in the cluster.
     OnlyLeftovers,
+    /// The datanodes are full, but compaction or the trash may yet free space.
+    FreeingSpace,
 }
 
 impl Reason {
-    const ALL: [Reason; 10] = [
+    const ALL: [Reason; 11] = [
         Reason::RevokedKey,
         Reason::ExpiredKey,
         Reason::DisabledKey,
@@ -38,6 +40,7 @@ impl Reason {
         Reason::FileQuota,
         Reason::Moved,
         Reason::OnlyLeftovers,
+        Reason::FreeingSpace,
     ];
 
     fn definition(self) -> (ErrorKind, &'static str) {
@@ -55,6 +58,7 @@ impl Reason {
             Reason::FileQuota => (ErrorKind::QuotaExceeded, FILE_QUOTA_EXCEEDED),
             Reason::Moved => (ErrorKind::Stale, "the tree has moved to another metadata group; open the path again"),
             Reason::OnlyLeftovers => (ErrorKind::NotEmpty, "or pass --accept-loss"),
+            Reason::FreeingSpace => (ErrorKind::NoSpace, "the leader is still freeing space"),
         }
     }
 
@@ -132,13 +136,17 @@ pub fn only_leftovers(advice: &str) -> WireError {
     Reason::OnlyLeftovers.error(&format!("{advice}, "), "")
 }
 
+pub fn freeing_space() -> WireError {
+    Reason::FreeingSpace.error("the datanodes are full, and ", "")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn each_refusal_keeps_its_released_text_and_is_recognised() {
-        use ErrorKind::{Forbidden, NotEmpty, QuotaExceeded, ReadOnly, Stale};
+        use ErrorKind::{Forbidden, NoSpace, NotEmpty, QuotaExceeded, ReadOnly, Stale};
         let table = [
             (Reason::RevokedKey, revoked_key("this client"), Forbidden, "this client certificate was revoked"),
             (
@@ -176,6 +184,12 @@ mod tests {
             ),
             (Reason::Moved, moved(), Stale, "the tree has moved to another metadata group; open the path again"),
             (Reason::OnlyLeftovers, only_leftovers("remove them"), NotEmpty, "remove them, or pass --accept-loss"),
+            (
+                Reason::FreeingSpace,
+                freeing_space(),
+                NoSpace,
+                "the datanodes are full, and the leader is still freeing space",
+            ),
         ];
         assert_eq!(table.each_ref().map(|row| row.0), Reason::ALL);
         for (reason, error, kind, text) in table {

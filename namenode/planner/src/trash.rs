@@ -1,45 +1,101 @@
-//! When the trash must give way to new data.
+//! When and how far the trash gives way to new data.
 
-use crate::repair::NodeView;
+use std::time::Duration;
 
-/// A datanode is short of space if it has less than a tenth free, and also less than this many bytes.
-const LITTLE_BYTES: u64 = 64 << 30;
+use dfs_meta::state::rows;
+use dfs_meta::state::view::{Fault, View};
+use dfs_proto::Timestamp;
+use dfs_proto::trash::Removed;
 
-/// Whether the trash should be purged early, because too few datanodes have ample space for all replicas of a new
-/// chunk.
-pub fn is_space_scarce(nodes: &[NodeView], copies: u8) -> bool {
-    let serving = || nodes.iter().filter(|node| node.takes_copies());
-    let roomy = serving().filter(|node| node.free_bytes >= (node.total_bytes / 10).min(LITTLE_BYTES)).count();
-    roomy < serving().count().min(copies.into())
+use crate::pressure::Pressure;
+
+/// A purge is final, so space must be short for this long before each cut of the retention time.
+const SHORT_BEFORE_CUT: Duration = Duration::from_secs(30);
+/// The same while writers are refused. It is long enough for the space of the last purge to show.
+const FULL_BEFORE_CUT: Duration = Duration::from_secs(10);
+
+/// Decides when a shortage of space cuts the retention time. All times are durations since a moment of the caller's choice.
+#[derive(Default)]
+pub struct Shortage {
+    /// Since when space has been short without a cut.
+    short_since: Option<Duration>,
+    /// Since when the datanodes have been full without a cut, and without a compaction that could help.
+    full_since: Option<Duration>,
+}
+
+impl Shortage {
+    /// Records a sample, and returns whether a cut is due. The wait for the next cut begins with the next sample.
+    pub fn is_cut_due(&mut self, pressure: Pressure, is_compacting: bool, now: Duration) -> bool {
+        let since = |holds: bool, since: Option<Duration>| holds.then(|| since.unwrap_or(now));
+        self.short_since = since(pressure >= Pressure::Short, self.short_since);
+        self.full_since = since(pressure == Pressure::Full && !is_compacting, self.full_since);
+        let has_lasted = |since: Option<Duration>, time: Duration| since.is_some_and(|since| now >= since + time);
+        let is_due = has_lasted(self.short_since, SHORT_BEFORE_CUT) || has_lasted(self.full_since, FULL_BEFORE_CUT);
+        if is_due {
+            *self = Shortage::default();
+        }
+        is_due
+    }
+}
+
+/// The retention time after a cut: half of the present one, `kept_s`, or half the age of the oldest entry if that is less. A
+/// trash that has filled the disks within minutes thus gives way at the first cut.
+pub fn shortened_retention(view: &dyn View, now: Timestamp, kept_s: u64) -> Result<u64, Fault> {
+    let (mut oldest_s, mut after) = (0_u64, 0);
+    let Some(trash) = rows::trash(view)?.and_then(|row| row.directory) else { return Ok(0) };
+    while let Some((cookie, bin)) = rows::list_dir(view, trash, after, 1)?.pop() {
+        // Entries are in the order of their removal.
+        let first = rows::list_dir(view, bin.inode, 0, 1)?.pop().and_then(|(_, entry)| Removed::parse(&entry.name));
+        let age_s = first.and_then(|removed| u64::try_from(now.secs.saturating_sub(removed.at_s)).ok());
+        (oldest_s, after) = (oldest_s.max(age_s.unwrap_or(0)), cookie);
+    }
+    Ok(kept_s.min(oldest_s) / 2)
 }
 
 #[cfg(test)]
 mod tests {
-    use dfs_meta::state::spread::Place;
-    use dfs_proto::NodeId;
-    use dfs_proto::msg::admin::Liveness;
+    use dfs_meta::machine::command::Command;
+    use dfs_proto::msg::admin::Trash;
+    use dfs_proto::{InodeId, SetAttr};
 
     use super::*;
+    use crate::testing::Rig;
+
+    /// The seconds at which cuts are due, for one sample in each of 70 seconds.
+    fn cuts(sample: impl Fn(u64) -> (Pressure, bool)) -> Vec<u64> {
+        let mut shortage = Shortage::default();
+        let is_due = |second: &u64| {
+            let (pressure, is_compacting) = sample(*second);
+            shortage.is_cut_due(pressure, is_compacting, Duration::from_secs(*second))
+        };
+        (0..70).filter(is_due).collect()
+    }
 
     #[test]
-    fn room_is_scarce_when_too_few_datanodes_have_some() {
-        let node = |free_bytes| NodeView {
-            node: NodeId(1),
-            liveness: Liveness::Live,
-            since_ms: 0,
-            free_bytes,
-            total_bytes: 1000,
-            most_free_bytes: free_bytes,
-            writable: true,
-            excused: false,
-            scanned: true,
-            place: Place::default(),
-        };
-        let dead = || NodeView { liveness: Liveness::Dead, ..node(900) };
-        assert!(!is_space_scarce(&[], 3));
-        assert!(!is_space_scarce(&[node(100), node(100), node(100), node(0)], 3));
-        assert!(is_space_scarce(&[node(100), node(100), node(99), dead()], 3));
-        assert!(!is_space_scarce(&[node(100), node(100), dead()], 3));
-        assert!(!is_space_scarce(&[NodeView { total_bytes: 100 << 40, ..node(65 << 30) }], 1));
+    fn only_a_shortage_that_lasts_cuts_the_retention() {
+        assert_eq!(cuts(|_| (Pressure::Short, false)), [30, 61]);
+        assert!(cuts(|second| (if second % 30 == 0 { Pressure::Ample } else { Pressure::Short }, false)).is_empty());
+        assert!(cuts(|second| (if second % 10 == 0 { Pressure::Ample } else { Pressure::Full }, false)).is_empty());
+    }
+
+    #[test]
+    fn full_disks_cut_it_sooner_unless_a_compaction_may_free_space() {
+        assert_eq!(cuts(|_| (Pressure::Full, false)), [10, 21, 32, 43, 54, 65]);
+        assert_eq!(cuts(|second| (Pressure::Full, second % 5 == 0)), [30, 61]);
+    }
+
+    #[test]
+    fn the_retention_is_halved_from_the_age_of_the_oldest_entry() {
+        let mut rig = Rig::new();
+        rig.apply(Command::SetTrash(Trash { keep_s: 86_400, min_age_s: 0 })).unwrap();
+        for (name, uid) in [("a", 7), ("b", 8)] {
+            let file = rig.create(InodeId::ROOT, name).inode;
+            rig.set_attr(file, SetAttr { uid: Some(uid), ..SetAttr::default() }).unwrap();
+        }
+        rig.unlink(InodeId::ROOT, "a", None).unwrap();
+        let now = Timestamp { secs: rig.now().secs + 600, nanos: 0 };
+        rig.unlink(InodeId::ROOT, "b", None).unwrap();
+        let shortened = [86_400, 100, 1].map(|kept_s| shortened_retention(&rig.state, now, kept_s).unwrap());
+        assert_eq!(shortened, [300, 50, 0]);
     }
 }

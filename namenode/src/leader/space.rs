@@ -27,6 +27,9 @@ const OPEN_KEPT: Duration = Duration::from_secs(30);
 /// After this time the heartbeats show the space that uploaded data has taken.
 const UNSEEN_KEPT: Duration = Duration::from_secs(3);
 
+/// Writers wait for this long after the leader has last freed space.
+const FREEING_KEPT: Duration = Duration::from_secs(10);
+
 /// The least time between two scans for expired entries.
 const SWEEP: Duration = Duration::from_millis(250);
 
@@ -54,6 +57,8 @@ struct Ledger {
     uploaded: VecDeque<(u64, Instant)>,
     chunks: HashMap<ChunkId, Recent>,
     swept: Option<Instant>,
+    /// When the leader last freed space.
+    freed: Option<Instant>,
     /// The datanodes that serve several metadata groups. Followers keep this too, so it outlasts an election.
     shares: HashMap<NodeId, Share>,
 }
@@ -107,6 +112,16 @@ impl Space {
         if groups > 1 {
             self.ledger.lock().shares.insert(node, Share { groups, promised_bytes });
         }
+    }
+
+    /// Records that a compaction has freed space, or that the trash can still give way.
+    pub fn freed(&self, now: Instant) {
+        self.ledger.lock().freed = Some(now);
+    }
+
+    /// Whether writers should wait although the datanodes are full.
+    pub fn is_being_freed(&self, now: Instant) -> bool {
+        self.ledger.lock().freed.is_some_and(|freed| now < freed + FREEING_KEPT)
     }
 
     /// The bytes that the other groups must leave free on each datanode.

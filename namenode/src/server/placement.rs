@@ -20,7 +20,7 @@ use dfs_proto::msg::placement::{
 };
 use dfs_proto::msg::stripes::StripeState;
 use dfs_proto::placement::Rule;
-use dfs_proto::{ChunkId, ErrorKind, NodeId, WireError};
+use dfs_proto::{ChunkId, ErrorKind, NodeId, WireError, refusals};
 use tokio::sync::MutexGuard;
 use tokio::time::Instant;
 use tracing::info;
@@ -85,7 +85,7 @@ pub fn place(namenode: &Namenode, op: &Op, from: IpAddr) -> Result<Vec<Vec<NodeI
                 namenode.term.placer.chooser.lock().choose(rule, nodes, &wanted, chunk, rand::random())
             });
             if chosen.len() < min_copies {
-                return Err(too_few(&nodes, min_copies));
+                return Err(too_few(&nodes, min_copies, namenode.term.space.is_being_freed(Instant::now())));
             }
             for view in nodes.iter_mut().filter(|view| chosen.contains(&view.node)) {
                 view.load += 1;
@@ -97,9 +97,12 @@ pub fn place(namenode: &Namenode, op: &Op, from: IpAddr) -> Result<Vec<Vec<NodeI
 }
 
 /// The error for a failed placement. It distinguishes a lack of space, which waiting does not cure, from a lack of
-/// datanodes, which may return.
-fn too_few(nodes: &[placement::NodeView], wanted: usize) -> WireError {
+/// datanodes, which may return, and from space that the leader is still freeing.
+fn too_few(nodes: &[placement::NodeView], wanted: usize, is_being_freed: bool) -> WireError {
     let live = nodes.iter().filter(|node| node.liveness == Liveness::Live && node.writable).count();
+    if live >= wanted && is_being_freed {
+        return refusals::freeing_space();
+    }
     if live >= wanted {
         return WireError::new(ErrorKind::NoSpace, format!("fewer than {wanted} datanodes have free space"));
     }
@@ -262,6 +265,28 @@ pub fn load_chunks(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::leader::Space;
+
+    #[test]
+    fn a_refusal_says_for_a_time_that_the_leader_is_freeing_space() {
+        let full = [placement::NodeView {
+            node: NodeId(1),
+            liveness: Liveness::Live,
+            free_bytes: 0,
+            total_bytes: 1 << 30,
+            most_free_bytes: 0,
+            writable: true,
+            load: 0,
+            place: Default::default(),
+        }];
+        let (space, start) = (Space::default(), Instant::now());
+        let is_freeing = |after_s| {
+            too_few(&full, 1, space.is_being_freed(start + Duration::from_secs(after_s))) == refusals::freeing_space()
+        };
+        assert!(!is_freeing(0));
+        space.freed(start);
+        assert_eq!([9, 10].map(is_freeing), [true, false]);
+    }
 
     #[test]
     fn the_reserved_words_are_not_suggested_as_labels() {

@@ -31,11 +31,12 @@ pub async fn reserve(
     let accepting =
         || capacity.nodes.iter().map(|(view, _)| view).filter(|view| view.liveness == Liveness::Live && view.writable);
     let with_space = accepting().filter(|view| view.most_free_bytes >= u64::from(CHUNK_MAX)).count();
-    let is_full =
-        namenode.process.reserve.admit_growth().is_err() || with_space < required && accepting().count() >= required;
-    if is_full {
+    let is_namenode_full = namenode.process.reserve.admit_growth().is_err();
+    let are_datanodes_full = with_space < required && accepting().count() >= required;
+    if is_namenode_full || are_datanodes_full {
         request.wanted_bytes = 0;
     }
+    let is_full = is_namenode_full || are_datanodes_full && !namenode.term.space.is_being_freed(Instant::now());
     let granted = namenode.term.space.reserve(session, &request, &capacity, Instant::now());
     Ok(MetaReply::Space(if is_full { SpaceReply::Full } else { SpaceReply::Granted(granted) }))
 }

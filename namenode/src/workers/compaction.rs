@@ -222,6 +222,11 @@ async fn relocate(
     let gone = before.iter().filter(|(source, _)| !after.contains_key(source)).map(|(_, len)| u64::from(*len));
     let freed_bytes = gone.sum::<u64>().saturating_sub(u64::from(row.len));
     info!(%chunk, bytes = row.len, sources = compaction.sources.len(), freed_bytes, "chunks compacted");
+    // Files with fewer replicas can churn for ever on the only datanode with space, which helps no other writer.
+    let min_copies = namenode.read(rows::config)?.map_or(1, |config| usize::from(config.min_copies));
+    if freed_bytes > 0 && row.replicas.len() >= min_copies {
+        namenode.term.space.freed(Instant::now());
+    }
     end(namenode, chunk, Some(freed_bytes)).await
 }
 

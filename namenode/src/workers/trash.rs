@@ -7,18 +7,22 @@ use std::time::Duration;
 use dfs_meta::Command;
 use dfs_meta::inspect::purge::{self, Reached};
 use dfs_meta::state::rows;
+use dfs_planner::pressure::Pressure;
 use dfs_planner::retention::purging::EarlyPurge;
-use dfs_planner::trash;
+use dfs_planner::trash::{self, Shortage};
 use dfs_proto::{Timestamp, WireError};
 use dfs_rpc::Moment;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use super::driver::rest;
 use crate::namenode::Namenode;
 
-/// The time between two passes. It is long enough for the space that one pass has freed to show.
-const TICK: Duration = Duration::from_secs(30);
+/// The time between two looks at the free space.
+const TICK: Duration = Duration::from_secs(2);
+/// The longest time between two passes.
+const PAUSE: Duration = Duration::from_secs(30);
 /// The clocks have jumped if they gain more than this between two passes.
 const JUMP_S: i64 = 60;
 /// A jump ahead that lasts this long was a correction.
@@ -52,34 +56,61 @@ fn may_trust_clocks(keep_s: u64, uptime: Duration, has_witness: bool) -> bool {
 }
 
 pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
-    // The number of consecutive passes that found space scarce. Each one halves the retention time.
-    let mut scarce = 0;
+    // `shortened_s` is the retention time after a cut, until the shortage ends.
+    let (mut shortage, mut shortened_s) = (Shortage::default(), None);
     let clock = namenode.consensus.clock();
     let started = Moment::now();
     let mut expiry = Expiry { trusted: clock.agreed(), at: started };
+    let (first_tick, mut last_pass) = (Instant::now(), Instant::now());
     while rest(TICK, None, &shutdown).await {
-        let now = expiry.now(clock.agreed(), Moment::now());
-        if namenode.leading().is_err() || namenode.in_safe_mode() {
-            scarce = 0;
+        let leads = namenode.leading().is_ok() && !namenode.in_safe_mode();
+        let pressure = if leads { pressure(&namenode) } else { Pressure::Ample };
+        namenode.trash_is_short.store(pressure > Pressure::Ample, Ordering::Relaxed);
+        if pressure == Pressure::Ample {
+            shortened_s = None;
+        }
+        let is_compacting = namenode.term.compactions.status().under_way > 0;
+        let is_cut_due = shortage.is_cut_due(pressure, is_compacting, first_tick.elapsed());
+        let is_pass_due = is_cut_due || last_pass.elapsed() >= PAUSE;
+        if !is_pass_due && pressure < Pressure::Full {
             continue;
         }
-        match is_space_scarce(&namenode) {
-            Ok(true) => scarce = (scarce + 1).min(u64::BITS - 1),
-            _ => scarce = 0,
+        let now = expiry.now(clock.agreed(), Moment::now());
+        if is_cut_due || pressure == Pressure::Full {
+            match next_retention(&namenode, now, shortened_s).await {
+                Ok(next_s) => {
+                    // Snapshots or backups may keep the data, so writers wait only until the retention time is zero.
+                    if next_s > 0 {
+                        namenode.term.space.freed(Instant::now());
+                    }
+                    if is_cut_due {
+                        shortened_s = Some(next_s);
+                    }
+                }
+                Err(error) => super::log_retry("cannot shorten the retention of the trash", &error),
+            }
         }
-        namenode.trash_is_short.store(scarce > 0, Ordering::Relaxed);
-        if let Err(error) = pass(&namenode, now, Moment::now().since(started), scarce, &shutdown).await {
-            super::log_retry("cannot purge the trash", &error);
+        if is_pass_due {
+            let uptime = Moment::now().since(started);
+            if leads && let Err(error) = pass(&namenode, now, uptime, shortened_s, &shutdown).await {
+                super::log_retry("cannot purge the trash", &error);
+            }
+            last_pass = Instant::now();
         }
     }
 }
 
-/// Whether space is scarce on the datanodes, or on this namenode, which stores the rows of the trash.
-fn is_space_scarce(namenode: &Arc<Namenode>) -> Result<bool, WireError> {
-    let (nodes, copies) = namenode.read(|view| {
-        Ok((namenode.node_views(view)?, rows::config(view)?.map_or(0, |config| config.default_replication)))
-    })?;
-    Ok(trash::is_space_scarce(&nodes, copies) || namenode.process.reserve.is_short())
+/// The retention time that the next cut would leave.
+async fn next_retention(namenode: &Arc<Namenode>, now: Timestamp, shortened_s: Option<u64>) -> Result<u64, WireError> {
+    let keep_s = namenode.read(rows::trash)?.map_or(0, |row| row.wanted.keep_s);
+    let kept_s = keep_s.min(shortened_s.unwrap_or(keep_s));
+    namenode.read_long(move |view| trash::shortened_retention(view, now, kept_s)).await
+}
+
+/// Space can be short on the datanodes, or on this namenode, which stores the rows of the trash.
+fn pressure(namenode: &Namenode) -> Pressure {
+    let own = if namenode.process.reserve.is_short() { Pressure::Short } else { Pressure::Ample };
+    namenode.read(|view| namenode.pressure(view)).map_or(own, |datanodes| datanodes.max(own))
 }
 
 /// Purges everything that is due now.
@@ -87,16 +118,17 @@ async fn pass(
     namenode: &Arc<Namenode>,
     now: Timestamp,
     uptime: Duration,
-    halved: u32,
+    shortened_s: Option<u64>,
     shutdown: &CancellationToken,
 ) -> Result<(), WireError> {
-    let mut early = EarlyPurge::default();
+    let (mut early, is_short) = (EarlyPurge::default(), shortened_s.is_some());
     if let Some(row) = namenode.read(rows::trash)?.filter(|row| row.directory.is_some())
-        && (halved > 0 || may_trust_clocks(row.wanted.keep_s, uptime, namenode.consensus.clock().has_witness()))
+        && (is_short || may_trust_clocks(row.wanted.keep_s, uptime, namenode.consensus.clock().has_witness()))
     {
-        let (keep_s, kept_s) = (row.wanted.keep_s, row.wanted.keep_s >> halved);
+        let keep_s = row.wanted.keep_s;
+        let kept_s = keep_s.min(shortened_s.unwrap_or(keep_s));
         // Every entry has rows, so any purge helps a namenode that is short of space.
-        let takes_all = halved == 0 || namenode.process.reserve.is_short();
+        let takes_all = !is_short || namenode.process.reserve.is_short();
         let (mut reached, mut last) = (Reached::default(), Vec::new());
         while !shutdown.is_cancelled() {
             let (due, entries);

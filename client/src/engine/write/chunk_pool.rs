@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dfs_proto::msg::meta::{ChunkCommit, ChunkLocation, Op, OpReply};
+use dfs_proto::refusals::Reason;
 use dfs_proto::{Caller, ErrorKind, NodeId};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -141,6 +142,10 @@ impl Client {
                 }
                 Err(error) => error,
             };
+            // The leader can take longer to free space than the deadline of a soft client allows.
+            if self.options.hard && Reason::of(error.kind, &error.message) == Some(Reason::FreeingSpace) {
+                self.writes.chunk_pool.has_space();
+            }
             let passing = match error.kind {
                 ErrorKind::NoSpace => self.writes.chunk_pool.may_get_space(),
                 kind => kind.retryable(),
