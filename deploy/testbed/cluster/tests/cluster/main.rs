@@ -1,6 +1,7 @@
 //! Real processes, driven through the `dfs` program and the mount.
 
 mod accidents;
+mod ageing;
 mod appends;
 mod bad_input;
 mod bed;

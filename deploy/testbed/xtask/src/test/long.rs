@@ -11,6 +11,7 @@ pub const LONG_TESTS: &[&str] = &[
     "machine::ops::lock::tests::locks_that_programs_have_already_are_taken_over_also_beyond_the_limit",
     "machine::ops::xattr::tests::an_inode_has_room_for_so_much_and_no_more",
     "large_directory::a_large_directory_lists_every_entry_once_while_others_come_and_go",
+    "ageing::a_cluster_with_70_percent_of_live_data_takes_every_write_and_frees_its_dead_data",
     "accidents::programs_lose_nothing_in_the_variants_of_the_accidents",
     "accidents::full_disk::a_soft_mount_reports_what_its_full_disk_could_not_keep",
     "bad_input::without_a_quorum_calls_end_with_an_error_and_the_mount_can_be_taken_down",
