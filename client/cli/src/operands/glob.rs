@@ -50,6 +50,7 @@ async fn find(remote: &Remote, path: &DfsPath, on_skip: OnSkip<'_>) -> Result<Ve
         return Ok(vec![path.clone()]);
     }
     let rest = rest.iter().map(Name::as_bytes).collect::<Vec<_>>().join(&b'/');
+    #[expect(clippy::mutable_key_type, reason = "a path only caches its list of names")]
     let mut found = BTreeSet::new();
     for alternative in alternatives(rest).map_err(|failure| failure.at(path))? {
         found.extend(search(remote, &base, &alternative, on_skip).await.map_err(|failure| failure.at(path))?);
