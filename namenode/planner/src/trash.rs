@@ -5,6 +5,7 @@ use std::time::Duration;
 use dfs_meta::state::rows;
 use dfs_meta::state::view::{Fault, View};
 use dfs_proto::Timestamp;
+use dfs_proto::limits::CHUNK_MAX;
 use dfs_proto::trash::Removed;
 
 use crate::pressure::Pressure;
@@ -35,6 +36,14 @@ impl Shortage {
             *self = Shortage::default();
         }
         is_due
+    }
+
+    /// Records the bytes of the files that the cut at `now` has purged. Writers need space for a chunk, so full disks do not
+    /// wait for less than that to show.
+    pub fn purged(&mut self, bytes: u64, now: Duration) {
+        if bytes < u64::from(CHUNK_MAX) {
+            self.full_since = Some(now.saturating_sub(FULL_BEFORE_CUT));
+        }
     }
 }
 
@@ -82,6 +91,20 @@ mod tests {
     fn full_disks_cut_it_sooner_unless_a_compaction_may_free_space() {
         assert_eq!(cuts(|_| (Pressure::Full, false)), [10, 21, 32, 43, 54, 65]);
         assert_eq!(cuts(|second| (Pressure::Full, second % 5 == 0)), [30, 61]);
+    }
+
+    #[test]
+    fn full_disks_do_not_wait_for_a_cut_that_has_purged_little() {
+        let at = Duration::from_secs;
+        for (bytes, pressure, is_due) in
+            [(1 << 20, Pressure::Full, true), (1 << 30, Pressure::Full, false), (1 << 20, Pressure::Short, false)]
+        {
+            let mut shortage = Shortage::default();
+            assert!(!shortage.is_cut_due(Pressure::Full, false, at(0)));
+            assert!(shortage.is_cut_due(Pressure::Full, false, at(10)));
+            shortage.purged(bytes, at(10));
+            assert_eq!(shortage.is_cut_due(pressure, false, at(12)), is_due);
+        }
     }
 
     #[test]

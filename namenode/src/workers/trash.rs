@@ -92,8 +92,13 @@ pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
         }
         if is_pass_due {
             let uptime = Moment::now().since(started);
-            if leads && let Err(error) = pass(&namenode, now, uptime, shortened_s, &shutdown).await {
-                super::log_retry("cannot purge the trash", &error);
+            if leads {
+                match pass(&namenode, now, uptime, shortened_s, &shutdown).await {
+                    // At a retention time of zero, another cut would only repeat this pass.
+                    Ok(bytes) if is_cut_due && shortened_s > Some(0) => shortage.purged(bytes, first_tick.elapsed()),
+                    Ok(_) => {}
+                    Err(error) => super::log_retry("cannot purge the trash", &error),
+                }
             }
             last_pass = Instant::now();
         }
@@ -113,14 +118,14 @@ fn pressure(namenode: &Namenode) -> Pressure {
     namenode.read(|view| namenode.pressure(view)).map_or(own, |datanodes| datanodes.max(own))
 }
 
-/// Purges everything that is due now.
+/// Purges everything that is due now. Returns the bytes of the files that it has chosen to free space on the datanodes.
 async fn pass(
     namenode: &Arc<Namenode>,
     now: Timestamp,
     uptime: Duration,
     shortened_s: Option<u64>,
     shutdown: &CancellationToken,
-) -> Result<(), WireError> {
+) -> Result<u64, WireError> {
     let (mut early, is_short) = (EarlyPurge::default(), shortened_s.is_some());
     if let Some(row) = namenode.read(rows::trash)?.filter(|row| row.directory.is_some())
         && (is_short || may_trust_clocks(row.wanted.keep_s, uptime, namenode.consensus.clock().has_witness()))
@@ -150,7 +155,7 @@ async fn pass(
         }
     }
     namenode.term.repair_state.job_is_stuck("trash", [(HELD, early.held)]);
-    Ok(())
+    Ok(early.bytes)
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use dfs_meta::machine::backup::retention;
+use dfs_meta::state::extents::mapped_bytes;
 use dfs_meta::state::rows::{self, ChunkFileRow};
 use dfs_meta::state::view::{Fault, View};
 use dfs_proto::trash::Removed;
@@ -24,6 +25,8 @@ pub struct EarlyPurge {
     shared: BTreeMap<ChunkId, u64>,
     /// Entries that stay because a backup has their data.
     pub held: u64,
+    /// The bytes of the files that were selected because that can free space.
+    pub bytes: u64,
 }
 
 impl EarlyPurge {
@@ -59,7 +62,7 @@ impl EarlyPurge {
             extents.len() < EXTENTS_MAX
         })?;
         let (backups, mut shared, mut is_held) = (rows::backups(view)?, BTreeMap::new(), false);
-        for extent in extents {
+        for extent in &extents {
             let chunk = extent.chunk;
             if retention::outlives_its_files(&backups, chunk) {
                 is_held = true;
@@ -70,6 +73,7 @@ impl EarlyPurge {
             let spared = self.shared.get(&chunk).copied().unwrap_or(0);
             let in_snapshots = rows::kept_of(view, chunk)?.map_or(0, |row| row.bytes);
             if row.live_bytes.saturating_sub(own + spared + in_snapshots) < u64::from(row.len) {
+                self.bytes += mapped_bytes(&extents);
                 return Ok(true);
             }
             shared.insert(chunk, own + spared);
