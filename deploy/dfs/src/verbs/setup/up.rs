@@ -62,7 +62,7 @@ pub struct Args {
     #[arg(long, conflicts_with = "base_port")]
     netns: bool,
     /// First UDP port; namenode ports start at N, Raft ports at N+10 and datanode ports at N+20; each
-    /// node serves HTTP on the TCP port 1870 above its own
+    /// node serves HTTP on the TCP port 1870 above its own, or 1870 below a port of 30000 or more
     #[arg(long, value_name = "N")]
     base_port: Option<u16>,
     /// For tests: the session lease of a cluster that this command creates
