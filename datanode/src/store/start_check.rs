@@ -9,10 +9,9 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 
 use anyhow::{Context, ensure};
-use rustix::fs::{Advice, fadvise};
+use rustix::fs::{Advice, Timespec, Timestamps, UTIME_NOW, UTIME_OMIT, fadvise, futimens};
 use tracing::warn;
 
-use super::volume::touch;
 use super::watch::{ROUND, UNRESPONSIVE_S, Watchdog};
 
 /// Accesses each directory on a thread of its own, and waits for at most `wait_s` rounds. Returns the directories whose
@@ -51,10 +50,12 @@ pub fn find_hanging(dirs: &[PathBuf], wait_s: u64) -> anyhow::Result<BTreeMap<Pa
     Ok(checks.into_iter().map(|(dir, watch, _)| (dir.clone(), watch)).collect())
 }
 
-/// Reads from the disk, and then changes the file system, because a frozen one still serves reads.
+/// Reads from the disk, and then sets an access time, because a frozen file system still serves reads. Nothing else may
+/// change: the volume may be locked, or belong to another datanode.
 fn access(dir: &Path) -> io::Result<()> {
     let mut identity = File::open(dir.join("IDENTITY"))?;
     fadvise(&identity, 0, None, Advice::DontNeed)?;
     identity.read_exact(&mut [0])?;
-    touch(dir)
+    let time = |tv_nsec| Timespec { tv_sec: 0, tv_nsec };
+    Ok(futimens(&identity, &Timestamps { last_access: time(UTIME_NOW), last_modification: time(UTIME_OMIT) })?)
 }

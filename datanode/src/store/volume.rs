@@ -358,7 +358,7 @@ fn file_system_of(path: &Path) -> io::Result<String> {
 }
 
 /// Updates the timestamp of the directory's lock file.
-pub fn touch(dir: &Path) -> io::Result<()> {
+fn touch(dir: &Path) -> io::Result<()> {
     let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
     let times = Timestamps { last_access: now, last_modification: now };
     Ok(rustix::fs::utimensat(CWD, dir.join("LOCK"), &times, AtFlags::empty())?)
