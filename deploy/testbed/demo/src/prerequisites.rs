@@ -118,13 +118,17 @@ const FOR_GUESTS: [Package; 2] =
 
 const CHROMIUM: Package = ("chromium", &["/usr/bin/chromium"]);
 
-/// The programs that the cluster tests compare with or drive, and the file systems for the tests of volumes.
-const FOR_CLUSTER_TESTS: [Package; 12] = [
+const EXT4: Package = ("e2fsprogs", &["/usr/sbin/mkfs.ext4", "/sbin/mkfs.ext4"]);
+
+/// The file systems that the datanode's unit tests mount.
+const FOR_UNIT_TESTS: [Package; 2] = [EXT4, ("btrfs-progs", &["/usr/sbin/mkfs.btrfs", "/sbin/mkfs.btrfs"])];
+
+/// The programs that the cluster tests compare with or drive.
+const FOR_CLUSTER_TESTS: [Package; 11] = [
     ("age", &["/usr/bin/age"]),
-    ("btrfs-progs", &["/usr/sbin/mkfs.btrfs", "/sbin/mkfs.btrfs"]),
     ("exfat-fuse", &["/usr/sbin/mount.exfat-fuse", "/sbin/mount.exfat-fuse"]),
     ("exfatprogs", &["/usr/sbin/mkfs.exfat", "/sbin/mkfs.exfat"]),
-    ("e2fsprogs", &["/usr/sbin/mkfs.ext4", "/sbin/mkfs.ext4"]),
+    EXT4,
     ("jq", &["/usr/bin/jq"]),
     ("openssl", &["/usr/bin/openssl"]),
     ("curl", &["/usr/bin/curl"]),
@@ -223,6 +227,11 @@ pub fn install_for_kubernetes() -> Result<()> {
 
 pub fn install_for_guests() -> Result<()> {
     install_missing(&FOR_GUESTS)
+}
+
+/// Installs nothing for other users than root, because they cannot run the tests that need it.
+pub fn install_for_unit_tests() -> Result<()> {
+    if rustix::process::geteuid().is_root() { install_missing(&FOR_UNIT_TESTS) } else { Ok(()) }
 }
 
 pub fn install_for_cluster_tests() -> Result<()> {

@@ -144,6 +144,10 @@ fn run_with_counts_last(runner: &Runner, checks: Vec<Check>, at_once: usize) {
 /// a failure kept checks from running.
 fn run_short(runner: &Runner, suites: &Suites, steps: usize) -> Option<Vec<Executable>> {
     runner.prepare("Debian packages for the build", prerequisites::install_for_build)?;
+    // The tests that lack a package report themselves as skipped.
+    if let Err(error) = prerequisites::install_for_unit_tests() {
+        eprintln!("{error:#}");
+    }
     // Many tests mostly wait for timers, so they run beside the build and each other.
     runner.run_beside((cores() + 1).min(4), |run| {
         runner.announce((1, steps), "build the unit tests, and run each when it is built");
