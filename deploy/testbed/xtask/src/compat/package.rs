@@ -12,8 +12,9 @@ use crate::loopback;
 use crate::run::{Build, must, target_dir, without_cargo_variables, workspace};
 use crate::test::STACK_BYTES;
 
-/// From conda-forge, because PyPI's build of PyTorch brings gigabytes of GPU libraries.
-const TORCH: [&str; 3] = ["python=3.14", "pip", "pytorch-cpu=2.14.1"];
+/// From conda-forge, because PyPI's build of PyTorch brings gigabytes of GPU libraries. It has no version, because
+/// conda-forge does not build each release for each Python.
+const TORCH: [&str; 3] = ["python=3.14", "pip", "pytorch-cpu"];
 
 const LIBRARIES: &str = "tests/libraries";
 
