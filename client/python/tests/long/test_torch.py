@@ -8,7 +8,7 @@ import torch
 import torch.distributed.checkpoint as dcp
 from torch.utils.data import DataLoader
 
-from bed import DEADLINE_S, examples, open_requests, python
+from bed import DEADLINE_S, examples, open_requests, output, python
 from dfs import DfsFileSystem
 from dfs.torch import FileDataset
 
@@ -63,6 +63,10 @@ def test_a_checkpoint_with_a_killed_process_does_not_load_and_the_earlier_one_do
     assert all((tensor == float(name)).all() for name, tensor in state.items())
 
 
-def test_all_examples_of_the_manual_run():
+def test_all_examples_of_the_manual_run(tmp_path: Path) -> None:
     assert len(examples()) == 6
-    python("\n".join(examples()))
+    # Python's default workers import the main module again, so they need the loader's example in a file of its own.
+    python("\n".join(["import multiprocessing; multiprocessing.set_start_method('fork')", *examples()]))
+    (loader,) = (example for example in examples() if "DataLoader" in example)
+    (tmp_path / "loader.py").write_text(loader)
+    output(sys.executable, str(tmp_path / "loader.py"))
