@@ -1,6 +1,7 @@
 //! MooseFS from Debian's packages on this machine: one master, chunk servers, goal 3, and mounts. It refuses loopback
 //! addresses, so it always runs in network namespaces.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -55,6 +56,9 @@ pub fn counter(servers: &Servers, name: &str) -> Result<f64> {
 /// A running MooseFS. It stops when it is dropped.
 pub struct MooseFs {
     pub servers: Servers,
+    setup: Setup,
+    /// The number of each chunk server's latest process.
+    processes: BTreeMap<usize, usize>,
 }
 
 impl MooseFs {
@@ -62,10 +66,11 @@ impl MooseFs {
     pub fn start(dir: &Path, mounts: &[PathBuf], setup: Setup) -> Result<MooseFs> {
         let chunk_servers = setup.chunk_servers;
         let hosts = (CHUNK_SERVER_HOST..CHUNK_SERVER_HOST + chunk_servers).chain([MASTER_HOST]);
-        let mut moosefs = MooseFs { servers: Servers::new(dir, mounts, hosts, setup.apart)? };
+        let mut moosefs =
+            MooseFs { servers: Servers::new(dir, mounts, hosts, setup.apart)?, setup, processes: BTreeMap::new() };
         moosefs.start_master(setup.synced || setup.strict)?;
         for number in 0..chunk_servers {
-            moosefs.start_chunk_server(number, setup.synced)?;
+            moosefs.start_chunk_server(number)?;
         }
         moosefs.servers.wait("the chunk servers of MooseFS", || Ok(moosefs.has_chunk_servers(chunk_servers)))?;
         for (number, mount) in mounts.iter().enumerate() {
@@ -103,7 +108,8 @@ impl MooseFs {
         self.servers.spawn(command, "master.log")
     }
 
-    fn start_chunk_server(&mut self, number: usize, synced: bool) -> Result<()> {
+    /// Also restarts a chunk server that was killed.
+    pub fn start_chunk_server(&mut self, number: usize) -> Result<()> {
         let data = self.servers.dir.join(format!("chunks{number}"));
         let disk = self.disk(number);
         fs::create_dir_all(&disk)?;
@@ -114,11 +120,12 @@ impl MooseFs {
             "DATA_PATH = {data_path}\nHDD_CONF_FILENAME = {data_path}/hdd.cfg\nWORKING_USER = root\n\
              WORKING_GROUP = root\nMASTER_HOST = {MASTER}\nBIND_HOST = {addr}\nCSSERV_LISTEN_HOST = {addr}\n\
              HDD_LEAVE_SPACE_DEFAULT = 1GiB\nHDD_FSYNC_BEFORE_CLOSE = {}\n",
-            u8::from(synced)
+            u8::from(self.setup.synced)
         );
         fs::write(data.join("chunks.cfg"), config)?;
         let mut command = self.servers.command(host, "mfschunkserver");
         command.arg("-f").arg("-c").arg(data.join("chunks.cfg")).arg("start");
+        self.processes.insert(number, self.servers.pids().len());
         self.servers.spawn(command, &format!("chunks{number}.log"))
     }
 
@@ -147,7 +154,14 @@ impl MooseFs {
     }
 
     pub fn kill_chunk_server(&mut self, number: usize) -> Result<()> {
-        // The chunk servers follow the master, in order.
-        self.servers.kill(1 + number)
+        self.servers.kill(self.processes[&number])
+    }
+
+    /// Whether the master counts a chunk server as alive. Its log tells that sooner than its tools do.
+    pub fn is_alive(&self, number: usize) -> Result<bool> {
+        let log = fs::read_to_string(self.servers.dir.join("master.log"))?;
+        let server = format!("ip: {} /", address(CHUNK_SERVER_HOST + number));
+        let count = |event: &str| log.lines().filter(|line| line.contains(event) && line.contains(&server)).count();
+        Ok(count("chunkserver register end") > count("chunkserver disconnected"))
     }
 }

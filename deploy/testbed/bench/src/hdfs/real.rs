@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use dfs_cluster::ReservedPort;
 
 use super::{DATANODES, DEADLINE, Hadoop};
-use crate::heal::{Healed, poll};
+use crate::heal::{Healed, poll_every};
 use crate::programs::run::Running;
 
 const NAMENODE: &str = "org.apache.hadoop.hdfs.server.namenode.NameNode";
@@ -75,7 +75,7 @@ impl Hdfs {
 
     /// Waits until a number in the report of `fsck` is as wanted, and returns the time that has passed since `since`.
     fn wait_for(&mut self, since: Instant, label: &str, is_wanted: impl Fn(usize) -> bool) -> Result<Duration> {
-        let waited = poll(since, DEADLINE, || {
+        let waited = poll_every(Duration::from_millis(200), since, DEADLINE, || {
             for process in &mut self.processes {
                 ensure!(process.try_wait()?.is_none(), "a process of HDFS has ended");
             }
