@@ -2,10 +2,12 @@
 
 mod cephfs;
 mod compactions;
+mod copy;
 mod crowd;
 mod defragment;
 mod everyday;
 mod files;
+mod glusterfs;
 mod hdfs;
 mod heal;
 mod leader;
@@ -39,7 +41,7 @@ use xtask::{compat, programs};
 #[derive(Parser)]
 #[command(bin_name = "cargo xtask bench")]
 enum With {
-    /// Compare dfs with MooseFS, CephFS, SeaweedFS and the local disk on each workload
+    /// Compare dfs with MooseFS, CephFS, SeaweedFS, GlusterFS and the local disk on each workload
     Peers(peers::Options),
     /// Measure the processor time of each serial task of the data path, and the rate at which it would fill a core
     Tasks(tasks::Options),

@@ -28,7 +28,7 @@ pub fn round(
     let mut rows = [Rows::default(), Rows::default()];
     for &part in parts {
         for side in if number.is_multiple_of(2) { [1, 0] } else { [0, 1] } {
-            rows[side].measure(part, &dirs[side], sizes)?;
+            rows[side].measure(part, Some(&clusters[side]), &dirs[side], sizes)?;
             // Otherwise the mounts would store their batches during the other cluster's turn.
             sync_mount(&dirs[side].a)?;
             sync_mount(&dirs[side].b)?;

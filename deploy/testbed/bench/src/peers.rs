@@ -13,11 +13,11 @@ use super::crowd::cost::{MOUNT_METRICS, System};
 use super::crowd::{self, Crowd, Work};
 use super::everyday::Mounts;
 use super::moosefs::{MooseFs, Setup};
-use super::rows::{Part, Rows, Sizes, SourceTree, Storing, drop_caches};
+use super::rows::{Part, Rows, Sizes, SourceTree, Storing, drop_caches, write_random};
 use super::servers::Servers;
 use super::table::{self, Results};
 use super::training::with_small_caches;
-use super::{Place, cephfs, compactions, paired, seaweedfs};
+use super::{Place, cephfs, compactions, glusterfs, paired, seaweedfs};
 use crate::demo::Input;
 use crate::prerequisites;
 
@@ -64,7 +64,7 @@ pub struct Options {
     /// Duration of the synced writes; the part `crowd` takes twice as long
     #[arg(long, default_value_t = 2, value_parser = value_parser!(u64).range(1..))]
     seconds: u64,
-    /// Run all processes in one network namespace, instead of each in its own on a bridge
+    /// Run all processes in one network namespace, instead of each in its own on a bridge; this leaves out GlusterFS
     #[arg(long)]
     local: bool,
     /// MTU in bytes; use 9000 for jumbo frames
@@ -91,13 +91,25 @@ pub enum Side {
     Strict,
     Cephfs,
     Seaweedfs,
+    // Only the parts `large` and `copy` measure it.
+    Glusterfs,
     #[value(skip)]
     Disk,
 }
 
 impl Side {
-    fn is_peer(self) -> bool {
-        matches!(self, Side::Moosefs | Side::Strict | Side::Cephfs | Side::Seaweedfs)
+    pub fn is_peer(self) -> bool {
+        matches!(self, Side::Moosefs | Side::Strict | Side::Cephfs | Side::Seaweedfs | Side::Glusterfs)
+    }
+
+    /// Whether the side runs this part on its two mounts.
+    fn runs(self, part: Part) -> bool {
+        match part {
+            Part::Large | Part::Copy => true,
+            Part::Crowd => false,
+            Part::Defragment => matches!(self, Side::Dfs | Side::Before | Side::Dirsync),
+            _ => self != Side::Glusterfs,
+        }
     }
 
     pub fn name(self) -> &'static str {
@@ -109,6 +121,7 @@ impl Side {
             Side::Strict => "strict",
             Side::Cephfs => "cephfs",
             Side::Seaweedfs => "seaweedfs",
+            Side::Glusterfs => "glusterfs",
             Side::Disk => "disk",
         }
     }
@@ -137,6 +150,9 @@ pub fn run(options: &Options) -> Result<()> {
     prerequisites::install_peers()?;
     if options.measures(Side::Cephfs) {
         prerequisites::install_cephfs()?;
+    }
+    if options.measures(Side::Glusterfs) && !options.parts(Side::Glusterfs).is_empty() {
+        prerequisites::install_glusterfs()?;
     }
     let resolve = |path: &Option<PathBuf>| path.as_deref().map(|path| crate::run::program(Some(path))).transpose();
     let (before, weed) = (resolve(&options.before)?, resolve(&options.weed)?.or_else(seaweedfs::find));
@@ -170,8 +186,13 @@ pub fn run(options: &Options) -> Result<()> {
 }
 
 impl Options {
-    fn measures(&self, peer: Side) -> bool {
-        !self.paired && !self.skip.contains(&peer)
+    fn measures(&self, side: Side) -> bool {
+        let is_impossible = self.local && side == Side::Glusterfs;
+        !(self.paired || is_impossible || self.skip.contains(&side))
+    }
+
+    fn parts(&self, side: Side) -> Vec<Part> {
+        Part::value_variants().iter().copied().filter(|part| self.wants(*part) && side.runs(*part)).collect()
     }
 
     fn is_due(&self, side: Side, round: u64) -> bool {
@@ -189,8 +210,13 @@ fn sizes(options: &Options, dir: &Path) -> Result<Sizes> {
         let input = Input::collect(&dir.join("input"), options.tree_files.into(), 1)?;
         SourceTree::of(&input.tree_root, input.tree.files.len() as u64)
     };
+    let (large_bytes, path) = (options.large_mib << 20, dir.join("large"));
     Ok(Sizes {
-        large_bytes: options.large_mib << 20,
+        large_bytes,
+        large_file: options
+            .wants(Part::Copy)
+            .then(|| write_random(&path, large_bytes, 0).map(|()| path))
+            .transpose()?,
         files: options.files,
         duration: Duration::from_secs(options.seconds),
         tree: options.wants(Part::Trees).then(tree).transpose()?,
@@ -205,8 +231,8 @@ impl Comparison<'_> {
         let mut sides = vec![(Side::Dfs, program), second];
         sides.extend(PACKAGED.map(|peer| (peer, PathBuf::new())));
         sides.extend(weed.map(|weed| (Side::Seaweedfs, weed)));
-        sides.push((Side::Disk, PathBuf::new()));
-        sides.retain(|(side, _)| !options.skip.contains(side));
+        sides.extend([Side::Glusterfs, Side::Disk].map(|side| (side, PathBuf::new())));
+        sides.retain(|(side, _)| options.measures(*side) && !options.parts(*side).is_empty());
         let mut results = Results::new();
         for round in 1..=options.rounds {
             // Run each side alone, because an idle cluster beside it would take processor time.
@@ -215,7 +241,9 @@ impl Comparison<'_> {
                 results.entry(*side).or_default().push(self.start_and_measure(*side, program, round)?);
             }
             // Vary the order, so that no side always follows the same other side.
-            sides.swap(0, 1);
+            if let [first, second, ..] = &mut sides[..] {
+                std::mem::swap(first, second);
+            }
             // Save after each round, because a comparison takes long and may be interrupted.
             if let Some(file) = &options.save {
                 save(file, options, &results, &Default::default())?;
@@ -304,7 +332,7 @@ impl Comparison<'_> {
                 cluster.down()?;
                 rows
             }
-            Side::Moosefs | Side::Strict | Side::Cephfs | Side::Seaweedfs => {
+            Side::Moosefs | Side::Strict | Side::Cephfs | Side::Seaweedfs | Side::Glusterfs => {
                 let _servers = self.start_peer(side, program, &home, &mounts)?;
                 self.measure(side, None, mounts)?
             }
@@ -319,14 +347,9 @@ impl Comparison<'_> {
 
     fn measure(&self, side: Side, cluster: Option<&Cluster>, [a, b]: [PathBuf; 2]) -> Result<Rows> {
         let (mut rows, mounts) = (Rows::default(), Mounts { a, b });
-        let applies = |part: Part| match part {
-            Part::Crowd => false,
-            Part::Defragment => cluster.is_some(),
-            _ => true,
-        };
-        for &part in Part::value_variants().iter().filter(|part| self.options.wants(**part) && applies(**part)) {
+        for part in self.options.parts(side) {
             cluster.filter(|_| !rows.0.is_empty()).map(compactions::wait).transpose()?;
-            let mut measure = || rows.measure(part, &mounts, &self.sizes);
+            let mut measure = || rows.measure(part, cluster, &mounts, &self.sizes);
             let measured = match (part, cluster) {
                 (Part::Uncached, Some(cluster)) => with_small_caches(cluster, self.sizes.samples() / 8, measure),
                 (Part::Defragment, Some(cluster)) => rows.defragment(cluster, &mounts, self.sizes.large_bytes),
@@ -350,6 +373,7 @@ impl Comparison<'_> {
             }
             Side::Cephfs => cephfs::start(home, mounts, apart),
             Side::Seaweedfs => seaweedfs::start(program, home, mounts, apart),
+            Side::Glusterfs => glusterfs::start(home, mounts, self.options.mtu),
             Side::Dfs | Side::Before | Side::Dirsync | Side::Disk => unreachable!("{peer:?} is not a peer"),
         };
         servers.with_context(|| format!("start {}", peer.name()))
@@ -386,6 +410,7 @@ fn print(options: &Options, results: &Results) {
     } else {
         println!("ratio: dfs over the other side; range: that ratio in the worst and best round");
         print!("{}", table::render(results));
+        print!("{}", table::render_fastest(results));
     }
     println!("\nload of the whole machine; CPU: seconds per GiB or per 1,000 operations");
     print!("{}", table::render_usage(results));

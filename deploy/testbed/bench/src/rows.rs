@@ -1,7 +1,7 @@
 //! The measured workloads, which are the same for every mounted file system.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::Read;
+use std::io::{Read, Write};
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
@@ -9,6 +9,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use dfs_cluster::Cluster;
 use serde_json::{Value, json};
 
 use super::everyday::{Mounts, sync_mount, visible};
@@ -33,6 +34,8 @@ const WRITTEN_BEHIND: Duration = Duration::from_secs(3);
 pub enum Part {
     /// Sequential and random I/O on large files
     Large,
+    /// `dfs put` and `dfs get` of a large file, against cp on the mounts of the other sides
+    Copy,
     /// Small writes, each followed by fsync, alone and beside a sequential writer; small saves beside that writer
     Synced,
     /// Small-file and metadata operations, one at a time
@@ -60,6 +63,8 @@ pub enum Part {
 pub struct Sizes {
     /// The size of the sequential file. The image has a quarter of it.
     pub large_bytes: u64,
+    /// A local file of that size. Without it, the part `copy` is left out.
+    pub large_file: Option<PathBuf>,
     /// The number of small files. The existing directory gets half as many.
     pub files: u64,
     /// The duration of the workloads that run for a fixed time.
@@ -165,9 +170,12 @@ impl Row {
 pub struct Rows(pub Vec<Row>);
 
 impl Rows {
-    /// Adds the rows of one part. Those for one mount work in a directory that A creates.
-    pub fn measure(&mut self, part: Part, mounts: &Mounts, sizes: &Sizes) -> Result<()> {
-        as_user(mounts, || self.measure_as_caller(part, mounts, sizes))
+    /// Adds the rows of one part. Those for one mount work in a directory that A creates. Only dfs has a `cluster`.
+    pub fn measure(&mut self, part: Part, cluster: Option<&Cluster>, mounts: &Mounts, sizes: &Sizes) -> Result<()> {
+        match part {
+            Part::Copy => sizes.large_file.as_ref().map_or(Ok(()), |source| self.copy(cluster, mounts, source)),
+            _ => as_user(mounts, || self.measure_as_caller(part, mounts, sizes)),
+        }
     }
 
     fn measure_as_caller(&mut self, part: Part, mounts: &Mounts, sizes: &Sizes) -> Result<()> {
@@ -184,7 +192,7 @@ impl Rows {
             Part::Uncached => {
                 self.passes(&mounts.existing("uncached")?, sizes.samples(), &["30 KB files: beyond the caches"])
             }
-            Part::Defragment => unreachable!("this part needs the cluster"),
+            Part::Copy | Part::Defragment => unreachable!("this part needs the cluster"),
             Part::Crowd => unreachable!("this part starts its own mounts"),
         }
     }
@@ -473,6 +481,18 @@ pub fn write_through(path: &Path, bytes: u64) -> Result<()> {
     Ok(file.sync_all()?)
 }
 
+/// Writes bytes that neither compress nor repeat, and that depend only on `seed`.
+pub fn write_random(path: &Path, bytes: u64, seed: u64) -> Result<()> {
+    let (mut file, mut piece) = (File::create(path)?, vec![0; PIECE]);
+    let mut random = blake3::Hasher::new().update(&seed.to_le_bytes()).finalize_xof();
+    for offset in (0..bytes).step_by(PIECE) {
+        let piece = &mut piece[..(bytes - offset).min(PIECE as u64) as usize];
+        random.fill(piece);
+        file.write_all(piece)?;
+    }
+    Ok(())
+}
+
 pub fn read_through(path: &Path, bytes: u64) -> Result<()> {
     let mut file = File::open(path)?;
     let mut memory = Vec::new();
@@ -497,7 +517,7 @@ pub fn write_scattered(path: &Path, bytes: u64, count: u64) -> Result<()> {
 }
 
 /// Gives the servers time to delete the large files of the previous row, which would keep the disk busy.
-fn wait_for_deletions() {
+pub fn wait_for_deletions() {
     std::thread::sleep(WRITTEN_BEHIND);
     rustix::fs::sync();
 }

@@ -78,6 +78,12 @@ const CEPHFS: [Package; 5] = [
     ("ceph-fuse", &["/usr/bin/ceph-fuse"]),
 ];
 
+const GLUSTERFS: [Package; 3] = [
+    ("glusterfs-server", &["/usr/sbin/glusterd"]),
+    ("glusterfs-cli", &["/usr/sbin/gluster"]),
+    ("glusterfs-client", &["/usr/sbin/glusterfs"]),
+];
+
 /// The applications that the long tests run.
 const APPLICATIONS: [Package; 2] =
     [("postgresql", &["/usr/bin/pgbench"]), ("redis-server", &["/usr/bin/redis-server"])];
@@ -190,6 +196,10 @@ pub fn install_peers() -> Result<()> {
 
 pub fn install_cephfs() -> Result<()> {
     install_missing(&CEPHFS)
+}
+
+pub fn install_glusterfs() -> Result<()> {
+    install_missing(&GLUSTERFS)
 }
 
 pub fn install_applications() -> Result<()> {

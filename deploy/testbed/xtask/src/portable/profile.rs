@@ -20,11 +20,11 @@ const RAW_FILE: &str = "%m%c.profraw";
 
 /// Every path that a user's request takes must run here, because the compiler treats all others as cold.
 const WORKLOADS: [&[&str]; 3] = [
-    &["--only=large,synced,small,trees,existing,dataset,image,training,uncached"],
+    &["--only=large,copy,synced,small,trees,existing,dataset,image,training,uncached"],
     &["--only=large,dataset", "--local"],
     &["--only=crowd", "--crowds=2,8"],
 ];
-const DFS_ALONE: [&str; 2] = ["--skip=dirsync,moosefs,strict,cephfs,seaweedfs", "--rounds=1"];
+const DFS_ALONE: [&str; 2] = ["--skip=dirsync,moosefs,strict,cephfs,seaweedfs,glusterfs", "--rounds=1"];
 const SIZES: [&str; 4] = ["--large-mib=256", "--files=1000", "--tree-files=1000", "--seconds=1"];
 
 /// What a build does with a profile.
