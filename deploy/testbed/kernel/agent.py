@@ -59,9 +59,14 @@ class Agent:
         try:
             return self.result()
         finally:
-            # This is many calls in one.
-            if function is not calls.create_many:
-                self._check_duration(f"{self.name}: {function.__name__}", start, time.monotonic())
+            self._check_duration(f"{self.name}: {function.__name__}", start, time.monotonic())
+
+    def create_many(self, directory, count):
+        """Makes a mount forget the files that it has closed before. Each `close` waits for disks, and has its own deadline."""
+        self.mkdir(directory)
+        for number in range(count):
+            self.submit("write_file", calls.write_file, f"{directory}/{number}", b"x")
+            self.result()
 
     def submit(self, name, function, *arguments):
         """Starts a function, whose outcome `result` returns or raises."""

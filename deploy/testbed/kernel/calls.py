@@ -119,13 +119,6 @@ def write_file(path, data, sync=False):
         os.close(fd)
 
 
-def create_many(directory, count):
-    """Makes a mount forget the files that it has closed before."""
-    os.mkdir(directory)
-    for number in range(count):
-        write_file(f"{directory}/{number}", b"x")
-
-
 def set_mtime(target, time_ns):
     os.utime(target, ns=(time_ns, time_ns))
 
