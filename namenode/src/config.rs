@@ -106,8 +106,7 @@ pub struct Timers {
     /// A datanode that is silent for this long gets no new chunks.
     pub datanode_suspect_ms: u64,
     /// Repair copies the replicas of a datanode that is silent for this long, if its machine reports that the port is
-    /// closed, which means that the process has ended. The value should exceed the time for a restart. It has no effect
-    /// if it exceeds `datanode_dead_ms`.
+    /// closed, which means that the process has ended. It has no effect if it exceeds `datanode_dead_ms`.
     pub datanode_vanished_ms: u64,
     /// Repair copies the replicas of a datanode that is silent for this long.
     pub datanode_dead_ms: u64,
@@ -128,7 +127,7 @@ impl Default for Timers {
             election_timeout_max_ms: 650,
             session_lease_ms: 15_000,
             datanode_suspect_ms: 3_000,
-            datanode_vanished_ms: 2_000,
+            datanode_vanished_ms: 0,
             datanode_dead_ms: 10_000,
             compaction_after_ms: 10_000,
             merge_after_ms: 60_000,
@@ -188,9 +187,6 @@ impl Config {
         }
         if timers.datanode_dead_ms <= timers.datanode_suspect_ms {
             bail!("datanode_dead_ms must be greater than datanode_suspect_ms");
-        }
-        if timers.datanode_vanished_ms < 500 {
-            bail!("datanode_vanished_ms must be at least 500");
         }
         if timers.session_lease_ms < 1000 {
             bail!("session_lease_ms must be at least 1000");
@@ -282,7 +278,6 @@ mod tests {
             "hartbeat = 1",
             "timers = { election_timeout_min_ms = 100 }",
             "timers = { datanode_dead_ms = 1 }",
-            "timers = { datanode_vanished_ms = 499 }",
             "snapshot_log_entries = 0",
             "store = { cache_bytes = 1000 }",
             "store = { threads = 0 }",

@@ -65,7 +65,7 @@ async fn live(
     config.check()?;
     config.monitoring.apply();
     let Timers { datanode_vanished_ms: vanished_ms, datanode_dead_ms: dead_ms, .. } = config.timers;
-    if vanished_ms > dead_ms && vanished_ms != Timers::default().datanode_vanished_ms {
+    if vanished_ms > dead_ms {
         warn!(vanished_ms, dead_ms, "datanode_vanished_ms has no effect, because it exceeds datanode_dead_ms");
     }
     let tls = own_tls(&config)?;

@@ -50,6 +50,7 @@ use tracing::{info, warn};
 
 use crate::namenode::Namenode;
 
+pub use knock::probe_period;
 pub use losses::plan as loss_plan;
 pub use repair::PASS_EVERY as REPAIR_PASS_EVERY;
 pub use stripes::ticket as stripe_ticket;

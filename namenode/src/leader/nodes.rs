@@ -1,7 +1,7 @@
 //! The state of the datanodes according to their heartbeats. Every namenode keeps it, so that a new leader knows at
 //! once which datanodes are live.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,6 +37,8 @@ pub struct Seen {
     pub sync_latency: SyncLatency,
     pub place: Place,
     heard: Instant,
+    /// This process has sent a heartbeat after its port was reported closed, so a firewall may reject the probes.
+    has_outlived_refusal: bool,
     gained_volume: Option<Instant>,
     /// When `leaving` last changed.
     leaving_since: Instant,
@@ -68,9 +70,6 @@ impl Seen {
     }
 }
 
-/// How long a report that the datanode's port is closed stays valid. Machines limit the rate of such reports.
-const REFUSED_FOR: Duration = Duration::from_secs(3);
-
 /// A datanode repeats its volumes' problems after each heartbeat. They have ended if it sends heartbeats for this long without them.
 const VOLUME_PROBLEMS_FOR: Duration = Duration::from_secs(3);
 
@@ -98,8 +97,8 @@ struct Table {
     seen: HashMap<NodeId, Seen>,
     /// A datanode that has never sent a heartbeat counts as silent since this time.
     listening_since: Instant,
-    /// When each datanode's machine last reported its port as closed. The next heartbeat removes the entry.
-    refused: HashMap<NodeId, Instant>,
+    /// The datanodes whose machines have reported their ports as closed since their last heartbeats.
+    refused: HashSet<NodeId>,
     /// The name of each volume's file system, by its path. Forgotten when the datanode restarts.
     file_systems: HashMap<NodeId, HashMap<String, String>>,
     /// When each datanode last reported problems of its volumes, and those problems by path.
@@ -155,6 +154,7 @@ impl Nodes {
     /// since its previous heartbeat.
     pub fn heard(&self, node: NodeId, heartbeat: &Heartbeat, now: Instant, clock: Timestamp) -> bool {
         let mut table = self.table.lock();
+        let was_refused = table.refused.remove(&node);
         let before = table.seen.get(&node);
         let restarted = before.is_some_and(|before| before.boot != heartbeat.boot);
         let leaving_since = match before {
@@ -186,6 +186,7 @@ impl Nodes {
                 machine: Some(heartbeat.addr.ip().to_canonical()).filter(|ip| !ip.is_loopback()),
             },
             heard: now,
+            has_outlived_refusal: !restarted && before.is_some_and(|before| was_refused || before.has_outlived_refusal),
             gained_volume,
             leaving_since,
             placed: 0,
@@ -194,7 +195,6 @@ impl Nodes {
         if restarted {
             table.file_systems.remove(&node);
         }
-        table.refused.remove(&node);
         let Table { seen, laggards, .. } = &mut *table;
         let fresh = |other: &&Seen| now.saturating_duration_since(other.heard) < self.patience.suspect;
         let others = seen.iter().filter(|(id, _)| **id != node).map(|(_, other)| other).filter(fresh);
@@ -292,12 +292,14 @@ impl Nodes {
         self.table.lock().silent(node, now)
     }
 
-    /// Whether it is worth checking if a datanode's process still runs. That is so if the datanode has not announced
-    /// that it is leaving, and has been silent almost long enough to be declared dead if its port is closed.
-    pub fn is_missed(&self, node: NodeId, now: Instant) -> bool {
+    /// Whether a closed port would be news that the datanode's process has ended. One that has sent no heartbeat yet may be
+    /// starting, and one whose probes are rejected is running, so they must first be silent long enough to be suspect.
+    pub fn is_probed(&self, node: NodeId, now: Instant) -> bool {
         let table = self.table.lock();
-        let left = table.seen.get(&node).is_some_and(|seen| seen.leaving);
-        !left && table.silent(node, now) >= self.patience.vanished * 3 / 4
+        let (seen, silent) = (table.seen.get(&node), table.silent(node, now));
+        let is_known = table.refused.contains(&node) || seen.is_some_and(|seen| seen.leaving);
+        let is_trusted = seen.is_some_and(|seen| !seen.has_outlived_refusal);
+        !is_known && silent < self.patience.dead && (is_trusted || silent >= self.patience.suspect)
     }
 
     /// Records that a probe sent `at` that time found the datanode's port closed. A later heartbeat means that the
@@ -305,7 +307,7 @@ impl Nodes {
     pub fn refused(&self, node: NodeId, at: Instant) {
         let mut table = self.table.lock();
         if table.seen.get(&node).is_none_or(|seen| seen.heard < at) {
-            table.refused.insert(node, at);
+            table.refused.insert(node);
         }
     }
 
@@ -313,7 +315,7 @@ impl Nodes {
     fn judge(&self, table: &Table, node: NodeId, now: Instant) -> (Liveness, Duration) {
         let seen = table.seen.get(&node);
         let silent = table.silent(node, now);
-        let refused = table.refused.get(&node).is_some_and(|at| now.saturating_duration_since(*at) < REFUSED_FOR);
+        let refused = table.refused.contains(&node);
         let Patience { suspect, vanished, dead } = self.patience;
         let dead = if refused { vanished.min(dead) } else { dead };
         match seen {
@@ -580,18 +582,15 @@ mod tests {
         let clock = Timestamp { secs: 100, nanos: 0 };
         nodes.heard(NodeId(1), &heartbeat(1, false), start, clock);
         let at = |after: Duration| nodes.liveness(NodeId(1), start + after);
-        assert!(
-            !nodes.is_missed(NodeId(1), start + VANISHED / 2) && nodes.is_missed(NodeId(1), start + VANISHED * 3 / 4)
-        );
+        assert!(nodes.is_probed(NodeId(1), start) && !nodes.is_probed(NodeId(1), start + DEAD));
 
         nodes.refused(NodeId(1), start + VANISHED * 3 / 4);
         assert_eq!(at(VANISHED * 3 / 4), Liveness::Suspect);
         assert_eq!(at(VANISHED), Liveness::Dead);
         assert_eq!(nodes.for_repair(&[NodeId(1)], &BTreeMap::new(), start + SUSPECT)[0].since_ms, 1000);
-        // The refusal was not repeated, so a process may be listening there now.
-        assert_eq!(at(VANISHED + REFUSED_FOR), Liveness::Suspect);
+        assert!(!nodes.is_probed(NodeId(1), start + SUSPECT));
+        assert_eq!(at(DEAD - VANISHED), Liveness::Dead, "the machine need not repeat its answer");
 
-        nodes.refused(NodeId(1), start + SUSPECT);
         nodes.heard(NodeId(1), &heartbeat(2, false), start + SUSPECT, clock);
         assert_eq!(at(SUSPECT), Liveness::Live);
         // The answer to an earlier probe.
@@ -601,11 +600,27 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_left_in_order_is_not_missed() {
+    fn a_process_that_outlives_the_report_of_a_closed_port_is_probed_only_while_it_is_suspect() {
+        let (start, node) = (Instant::now(), NodeId(1));
+        let nodes = Nodes::new(Patience { vanished: Duration::ZERO, ..PATIENCE }, start);
+        let is_probed_from = |at| [at, at + SUSPECT].map(|at| nodes.is_probed(node, at));
+        assert_eq!(is_probed_from(start), [false, true], "it may be starting");
+        nodes.heard(node, &heartbeat(1, false), start, Timestamp::default());
+        let later = start + Duration::from_millis(1);
+        nodes.refused(node, later);
+        assert_eq!(nodes.liveness(node, later), Liveness::Dead);
+        for (boot, is_probed) in [(1, false), (1, false), (2, true)] {
+            nodes.heard(node, &heartbeat(boot, false), later, Timestamp::default());
+            assert_eq!((nodes.liveness(node, later), is_probed_from(later)), (Liveness::Live, [is_probed, true]));
+        }
+    }
+
+    #[test]
+    fn a_node_that_left_in_order_is_not_probed() {
         let start = Instant::now();
         let nodes = Nodes::new(PATIENCE, start);
         nodes.heard(NodeId(1), &heartbeat(1, true), start, Timestamp::default());
-        assert!(!nodes.is_missed(NodeId(1), start + VANISHED));
+        assert!(!nodes.is_probed(NodeId(1), start + VANISHED));
         nodes.refused(NodeId(1), start + VANISHED);
         assert_eq!(nodes.liveness(NodeId(1), start + VANISHED), Liveness::Leaving);
     }

@@ -131,6 +131,7 @@ fn forecast(namenode: &Namenode, view: &dyn View, failed: &BTreeSet<NodeId>) -> 
             fault.set(Some(error));
         }
     };
+    let probe_period = crate::workers::probe_period(nodes.len());
     let (forecast, passes) = repair::forecast(view, nodes, &policy, &troubled, &annotate)?;
     fault.take().map_or(Ok(()), Err)?;
     let timers = &namenode.process.config.timers;
@@ -141,7 +142,10 @@ fn forecast(namenode: &Namenode, view: &dyn View, failed: &BTreeSet<NodeId>) -> 
             .repair_state
             .copy_rate()
             .map(|rate| rate * u64::from(policy.copies_per_node)),
-        process_detection_ms: timers.datanode_vanished_ms.min(timers.datanode_dead_ms),
+        process_detection_ms: timers
+            .datanode_vanished_ms
+            .max(probe_period.as_millis() as u64)
+            .min(timers.datanode_dead_ms),
         machine_detection_ms: timers.datanode_dead_ms,
         ..forecast
     })

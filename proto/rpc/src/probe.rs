@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -21,6 +21,9 @@ pub const WANTED_BUFFERS: SocketBuffers =
 /// The most time that the disks take together.
 pub const DISK_DEADLINE: Duration = Duration::from_secs(5);
 const SYNCS: usize = 5;
+
+/// The time between two probes of `is_port_closed`.
+const PROBE_GAP: Duration = Duration::from_millis(20);
 
 /// Measures this machine for a caller at `peer`, and the disks of `directories` in parallel.
 pub async fn machine(peer: IpAddr, directories: Vec<PathBuf>) -> Probe {
@@ -64,21 +67,43 @@ pub fn route_mtu(peer: IpAddr) -> Option<u32> {
     route::mtu(peer.to_canonical()).ok()
 }
 
-/// Whether the machine at `addr` reports that no process has this UDP port (ICMP port unreachable). Silence proves nothing.
-pub async fn is_port_closed(addr: SocketAddr, patience: Duration) -> io::Result<bool> {
-    let socket = tokio::net::UdpSocket::bind((route::wildcard_for(addr.ip()), 0)).await?;
-    // Only a connected socket receives the error.
-    socket.connect(addr).await?;
-    let exchange = async {
-        // Shorter than any QUIC packet, so a node drops it.
-        socket.send(&[0]).await?;
-        socket.recv(&mut [0]).await
-    };
-    match tokio::time::timeout(patience, exchange).await {
-        Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(true),
-        Ok(Err(error)) => Err(error),
-        Ok(Ok(_)) | Err(_) => Ok(false),
+/// Asks a machine whether a process has a UDP port. Only its answer that none has (ICMP port unreachable) proves anything.
+pub struct PortProbe(UdpSocket);
+
+impl PortProbe {
+    pub fn new(addr: SocketAddr) -> io::Result<PortProbe> {
+        let socket = UdpSocket::bind((route::wildcard_for(addr.ip()), 0))?;
+        socket.set_nonblocking(true)?;
+        // Only a connected socket receives the error.
+        socket.connect(addr)?;
+        Ok(PortProbe(socket))
     }
+
+    /// Sends one probe, and returns whether the port was reported closed since the last call or within `patience`.
+    pub async fn is_closed(&self, patience: Duration) -> io::Result<bool> {
+        // Shorter than any QUIC packet, so a node drops it.
+        let mut error = self.0.send(&[0]).err();
+        if error.is_none() {
+            tokio::time::sleep(patience).await;
+            error = self.0.take_error()?;
+        }
+        match error {
+            None => Ok(false),
+            Some(error) if error.kind() == io::ErrorKind::ConnectionRefused => Ok(true),
+            Some(error) => Err(error),
+        }
+    }
+}
+
+/// Probes a port several times, until its machine reports it closed or `patience` has passed.
+pub async fn is_port_closed(addr: SocketAddr, patience: Duration) -> io::Result<bool> {
+    let (probe, started) = (PortProbe::new(addr)?, Instant::now());
+    while started.elapsed() < patience {
+        if probe.is_closed(PROBE_GAP).await? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The median time of a 4 KiB append and its sync, in a file that is unlinked before the first write.
@@ -103,7 +128,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_closed_port_is_told_from_an_open_one() {
-        let listens = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        let listens = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let addr = listens.local_addr().unwrap();
         assert!(!is_port_closed(addr, Duration::from_millis(200)).await.unwrap());
         drop(listens);

@@ -168,7 +168,7 @@ fn a_datanode_killed_in_mid_stream_does_not_show_at_the_writer() {
     assert_eq!(digest, hasher.finalize());
 }
 
-fn wait_for_state(bed: &Bed, node: &str, state: &str) {
+pub fn wait_for_state(bed: &Bed, node: &str, state: &str) {
     let end = Instant::now() + DEADLINE;
     loop {
         let status = bed.cluster.status().unwrap();

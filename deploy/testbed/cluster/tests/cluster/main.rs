@@ -28,6 +28,7 @@ mod gateway_api;
 mod groups;
 mod hashes_and_locks;
 mod hdfs_namespace;
+mod healing;
 mod history;
 mod interrupted;
 mod kernel;
