@@ -50,8 +50,7 @@ const UNRELATED_WAIT: Duration = Duration::from_secs(60);
 /// The orders that were accepted and have not finished.
 #[derive(Default)]
 pub struct Orders {
-    /// With the time of their acceptance.
-    accepted: Mutex<BTreeMap<(Kind, ChunkId), Instant>>,
+    accepted: Mutex<BTreeMap<(Kind, ChunkId), Accepted>>,
     quick: Queue,
     /// The seals of lazily synced replicas, which wait here until their sync is due.
     resting: Queue,
@@ -60,6 +59,11 @@ pub struct Orders {
     paced: Queue,
     verifications: Queue,
     moves: Queue,
+}
+
+struct Accepted {
+    at: Instant,
+    is_cancelled: bool,
 }
 
 /// A bounded queue that several workers can share.
@@ -104,10 +108,14 @@ impl Orders {
         let key = key(&order);
         let makes_replica = matches!(key.0, Kind::Copy | Kind::Compact);
         let mut accepted = self.accepted.lock();
+        if let Order::CancelCopy { .. } = order {
+            accepted.entry(key).and_modify(|copy| copy.is_cancelled = true);
+            return;
+        }
         if makes_replica && accepted.contains_key(&(Kind::Delete, key.1)) || accepted.contains_key(&key) {
             return;
         }
-        accepted.insert(key, Instant::now());
+        accepted.insert(key, Accepted { at: Instant::now(), is_cancelled: false });
         drop(accepted);
         let queue = match key.0 {
             Kind::Seal | Kind::Delete | Kind::EndAppends | Kind::Scrub | Kind::EndJournal => &self.quick,
@@ -129,6 +137,11 @@ impl Orders {
                 "the command queue is full; dropping a command until the leader resends it"
             );
         }
+    }
+
+    /// Whether the leader has cancelled the chunk's queued or running copy.
+    pub fn is_copy_cancelled(&self, chunk: ChunkId) -> bool {
+        self.accepted.lock().get(&(Kind::Copy, chunk)).is_some_and(|copy| copy.is_cancelled)
     }
 
     pub fn has_copies(&self) -> bool {
@@ -154,7 +167,7 @@ impl Orders {
 
     /// For how much longer an accepted order may be paced.
     fn paced_for(&self, key: (Kind, ChunkId)) -> Duration {
-        self.accepted.lock().get(&key).map_or(Duration::ZERO, |since| PACED_FOR.saturating_sub(since.elapsed()))
+        self.accepted.lock().get(&key).map_or(Duration::ZERO, |order| PACED_FOR.saturating_sub(order.at.elapsed()))
     }
 
     fn done(&self, key: (Kind, ChunkId)) {
@@ -174,7 +187,7 @@ fn key(order: &Order) -> (Kind, ChunkId) {
         Order::Verify { chunk, .. } => (Kind::Verify, *chunk),
         Order::EndAppends { chunk, .. } => (Kind::EndAppends, *chunk),
         Order::CheckStripe { id, .. } => (Kind::CheckStripe, *id),
-        Order::Rebuild { chunk, .. } => (Kind::Copy, *chunk),
+        Order::Rebuild { chunk, .. } | Order::CancelCopy { chunk } => (Kind::Copy, *chunk),
         // A scrub applies to the whole datanode, so it has no chunk.
         Order::Scrub { .. } => (Kind::Scrub, ChunkId(0)),
         Order::Compact { chunk, .. } | Order::Encode { chunk, .. } => (Kind::Compact, *chunk),
@@ -192,6 +205,7 @@ pub fn is_within(order: &Order, group: GroupId) -> bool {
         | Order::Verify { chunk, .. }
         | Order::EndAppends { chunk, .. }
         | Order::EndJournal { chunk, .. }
+        | Order::CancelCopy { chunk }
         | Order::MoveToClass { chunk, .. } => is_own(chunk),
         Order::Copy { chunk, capability, .. } | Order::CopyToClass { chunk, capability, .. } => {
             is_own(chunk) && is_own(&capability.chunk)
@@ -244,8 +258,7 @@ async fn supervise(node: &Arc<Node>, order: Order) {
         _ => None,
     };
     // The leader repeats other orders by itself, but it must know of a failed copy to choose another target.
-    let give_up = || {
-        let reason = StoreError::Stalled.to_string();
+    let give_up = |reason: String| {
         if let Some(epoch) = copy_epoch {
             node.outcomes.push(Outcome::CopyFailed { chunk, epoch, reason, bad_sources: Vec::new() });
         }
@@ -256,7 +269,10 @@ async fn supervise(node: &Arc<Node>, order: Order) {
         tokio::time::sleep(ROUND).await;
     }
     if !matches!(kind, Kind::EndAppends | Kind::Scrub | Kind::Verify) && node.store.would_stall(chunk) {
-        return give_up();
+        return give_up(StoreError::Stalled.to_string());
+    }
+    if kind == Kind::Copy && node.orders.is_copy_cancelled(chunk) {
+        return give_up(replicate::CANCELLED.into());
     }
     let (owner, began) = (node.clone(), Instant::now());
     let span = info_span!("command", ?kind, %chunk);
@@ -270,7 +286,7 @@ async fn supervise(node: &Arc<Node>, order: Order) {
         }
         let is_given_up = is_blocked && kind == Kind::Copy;
         if is_given_up {
-            give_up();
+            give_up(StoreError::Stalled.to_string());
         }
         let node = node.clone();
         tokio::spawn(until(node.leaving.clone(), async move {
@@ -325,6 +341,8 @@ async fn carry_out(node: &Arc<Node>, order: Order) {
         Order::Rebuild { chunk, epoch, stripe, hash } => {
             Some(Box::pin(stripe::rebuild(node, chunk, epoch, stripe, hash)).await)
         }
+        // `Orders::accept` carries it out, because it must not wait behind the copies.
+        Order::CancelCopy { .. } => None,
         Order::EndAppends { chunk, epoch } => {
             node.store.end_appends(chunk, epoch);
             None

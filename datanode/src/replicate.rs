@@ -22,6 +22,9 @@ use crate::store::{Incoming, Purpose, StoreError, Target, Verdict};
 /// The read rate for verifying an existing replica before it is reported as copied.
 const VERIFY_BYTES_PER_S: u64 = 256 << 20;
 
+/// Why a copy has failed after `Order::CancelCopy`.
+pub const CANCELLED: &str = "the leader cancelled the copy";
+
 pub struct CopyOrder {
     pub chunk: ChunkId,
     pub epoch: Epoch,
@@ -41,7 +44,8 @@ pub async fn copy(node: &Arc<Node>, order: CopyOrder) -> Outcome {
     let mut bad_sources = Vec::new();
     let began = tokio::time::Instant::now();
     let fetched = fetch(node, &order, &mut bad_sources).await;
-    events::finished(&events::COPY, chunk, began.elapsed(), fetched.is_err());
+    let has_failed = fetched.is_err() && !node.orders.is_copy_cancelled(chunk);
+    events::finished(&events::COPY, chunk, began.elapsed(), has_failed);
     match fetched {
         Ok(()) => {
             events::TOTALS.written_bytes.increment(len.into());
@@ -83,6 +87,7 @@ async fn fetch(node: &Arc<Node>, order: &CopyOrder, bad_sources: &mut Vec<NodeId
             let result;
             (incoming, result) = fetch_from(node, order, source, incoming).await.ok_or("the disk I/O task failed")?;
             match result {
+                Ok(()) if incoming.have() < len => return Err(CANCELLED.into()),
                 Ok(()) => {}
                 Err(SourceError::Here(error)) => return Err(error.to_string()),
                 Err(error) => {
@@ -107,7 +112,7 @@ async fn fetch(node: &Arc<Node>, order: &CopyOrder, bad_sources: &mut Vec<NodeId
     node.store.blocking(move |store| store.publish(incoming)).await.flatten().map_err(|error| error.to_string())
 }
 
-/// Fetches the rest of the copy from one source. Returns the copy with the frames received, or `None` if the thread
+/// Fetches the rest of the copy from one source, unless the leader cancels it. Returns the copy with the frames received, or `None` if the thread
 /// that held it is gone.
 async fn fetch_from(
     node: &Arc<Node>,
@@ -128,6 +133,7 @@ async fn fetch_from(
         (written, incoming) = write.await.ok()?;
         let result = match written {
             Ok(()) => match end {
+                None if node.orders.is_copy_cancelled(chunk) => Ok(()),
                 None => continue,
                 Some(Ok(())) if incoming.have() < len => {
                     Err(SourceError::Bad(format!("the replica ends after {} of {len} bytes", incoming.have())))

@@ -105,6 +105,8 @@ impl Policy {
 pub struct Plan {
     /// Most urgent first.
     pub copies: Vec<CopyPlan>,
+    /// The chunks that have copies in flight, but enough replicas without them. Only moves are still of use there.
+    pub restored: Vec<ChunkId>,
     pub drops: Vec<DropPlan>,
     pub cuts: Vec<CutPlan>,
     /// The chunks that need a copy or a drop but get none in this pass, each with the first reason.

@@ -42,6 +42,7 @@ enum Kind {
     Seal,
     Delete,
     Copy,
+    CancelCopy,
     Verify,
     EndAppends,
     Scrub,
@@ -141,6 +142,7 @@ impl Kind {
     fn is_pressing(self) -> bool {
         match self {
             Kind::Copy
+            | Kind::CancelCopy
             | Kind::Move
             | Kind::Verify
             | Kind::EndAppends
@@ -157,6 +159,7 @@ fn key(order: &Order) -> (Kind, ChunkId, Epoch) {
         Order::Seal { chunk, epoch, .. } => (Kind::Seal, *chunk, *epoch),
         Order::Delete { chunk, epoch } => (Kind::Delete, *chunk, *epoch),
         Order::Copy { chunk, epoch, .. } | Order::CopyToClass { chunk, epoch, .. } => (Kind::Copy, *chunk, *epoch),
+        Order::CancelCopy { chunk } => (Kind::CancelCopy, *chunk, Epoch::FIRST),
         Order::MoveToClass { chunk, epoch, .. } => (Kind::Move, *chunk, *epoch),
         Order::Verify { chunk, epoch, .. } => (Kind::Verify, *chunk, *epoch),
         Order::EndAppends { chunk, epoch } => (Kind::EndAppends, *chunk, *epoch),

@@ -76,6 +76,7 @@ fn sources(order: &Order) -> Vec<ChunkId> {
         | Order::EndAppends { .. }
         | Order::Scrub { .. }
         | Order::EndJournal { .. }
+        | Order::CancelCopy { .. }
         | Order::MoveToClass { .. } => Vec::new(),
     }
 }

@@ -152,6 +152,8 @@ pub struct CopyInFlight {
     pub moves: bool,
     /// It is decoded from several members of its stripe, so its duration says little about the copy rate.
     pub rebuilds: bool,
+    /// The leader has ordered the target to stop, so a failure says nothing about the target.
+    pub is_cancelled: bool,
 }
 
 impl Inner {
@@ -248,9 +250,20 @@ impl RepairState {
         self.0.lock().committing.range((target, ChunkId(0))..=(target, ChunkId(u64::MAX))).next().is_some()
     }
 
-    /// A copy has failed.
-    pub fn copy_ended(&self, chunk: ChunkId, target: NodeId) {
-        self.0.lock().flights.remove(&(chunk, target));
+    /// A copy has ended without a replica. Returns whether it was cancelled.
+    pub fn copy_ended(&self, chunk: ChunkId, target: NodeId) -> bool {
+        self.0.lock().flights.remove(&(chunk, target)).is_some_and(|copy| copy.is_cancelled)
+    }
+
+    /// Marks the repair copies of a chunk that this leader has ordered as cancelled, and returns the targets that must be told.
+    pub fn cancel_repairs(&self, chunk: ChunkId) -> Vec<NodeId> {
+        let mut targets = Vec::new();
+        for ((_, target), copy) in self.0.lock().flights.range_mut((chunk, NodeId(0))..=(chunk, NodeId(u64::MAX))) {
+            if copy.source.is_some() && !copy.moves && !std::mem::replace(&mut copy.is_cancelled, true) {
+                targets.push(*target);
+            }
+        }
+        targets
     }
 
     /// Whether a copy is in flight, and none has failed recently. It may still assemble the chunk from damaged
@@ -385,6 +398,7 @@ impl RepairState {
                 since: now,
                 moves: false,
                 rebuilds: false,
+                is_cancelled: false,
             });
             arriving.insert(*chunk);
         }

@@ -326,11 +326,14 @@ fn outcome_came(namenode: &Namenode, node: NodeId, outcome: Outcome, has_failed_
         // See `adoption`.
         Outcome::Copied { .. } => {}
         Outcome::CopyFailed { chunk, epoch, reason, bad_sources } => {
+            if namenode.term.repair_state.copy_ended(chunk, node) && bad_sources.is_empty() {
+                info!(%chunk, %node, "replica copy cancelled");
+                return namenode.repair_wanted.notify_one();
+            }
             match namenode.read(|view| rows::chunk(view, chunk)) {
                 Ok(None) => debug!(%chunk, %node, reason, "the chunk was deleted while it was being copied"),
                 _ => warn!(%chunk, %node, reason, "replica copy failed"),
             }
-            namenode.term.repair_state.copy_ended(chunk, node);
             // As below, this matters only if the members that the chunk is decoded from are damaged.
             if namenode.read(|view| dfs_meta::machine::stripes::is_member(view, chunk)).unwrap_or(false) {
                 namenode.term.repair_state.copy_hopeless(chunk, Instant::now());

@@ -16,6 +16,7 @@ use dfs_proto::class::Class;
 use dfs_proto::msg::admin::Liveness;
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::msg::node::Order;
+use dfs_proto::release::PREVIOUS_RULES;
 use dfs_proto::{CapabilityKey, NodeId, Timestamp, WireError};
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::Instant;
@@ -38,6 +39,10 @@ pub const PASS_EVERY: Duration = Duration::from_millis(100);
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(10);
 /// The longest time between two plans in which the survey only catches up.
 const CATCH_UP_MAX: Duration = Duration::from_secs(2);
+
+/// Datanodes of earlier rules cannot decode `Order::CancelCopy`.
+const CANCEL_RULES: u32 = 10;
+const _: () = assert!(CANCEL_RULES > PREVIOUS_RULES);
 
 pub async fn run(namenode: Arc<Namenode>, shutdown: CancellationToken) {
     let mut next_pass = Instant::now();
@@ -159,6 +164,11 @@ fn plan_and_order(
 
     let (clock, keys) = (namenode.consensus.now(), ChunkKeys::read(view)?);
     let Some(key) = keys.signing(clock).filter(|_| !namenode.in_safe_mode()) else { return Ok(Plan::default()) };
+    for &chunk in plan.restored.iter().filter(|_| namenode.is_finalized()) {
+        for target in repair_state.cancel_repairs(chunk) {
+            namenode.term.orders.push(target, Order::CancelCopy { chunk });
+        }
+    }
     for copy in &plan.copies {
         match copy.rebuild {
             true => super::stripes::order_rebuild(namenode, view, copy)?,
@@ -218,7 +228,7 @@ fn order_copy(
     let order = Order::Copy { chunk, epoch, len, sources, capability: read_capability(key, chunk, target, clock) };
     if namenode.term.orders.push(target, Placer::with_class(order, class)) {
         info!(%chunk, node = %target, reason = %copy.why, "replica copy scheduled");
-        let flight = CopyInFlight { source, len, since: Instant::now(), moves, rebuilds: false };
+        let flight = CopyInFlight { source, len, since: Instant::now(), moves, rebuilds: false, is_cancelled: false };
         namenode.term.repair_state.copy_ordered(chunk, target, flight);
     }
 }

@@ -237,8 +237,14 @@ impl Pass<'_> {
         let capability = read_capability(&self.key, chunk, target, self.namenode.consensus.now());
         if orders.push(target, Order::Copy { chunk, epoch: row.epoch, len: row.len, sources, capability }) {
             info!(%chunk, node = %target, reason = "keeping a stripe apart", "replica copy scheduled");
-            let flight =
-                CopyInFlight { source: Some(source), len: row.len, since: self.now, moves: true, rebuilds: false };
+            let flight = CopyInFlight {
+                source: Some(source),
+                len: row.len,
+                since: self.now,
+                moves: true,
+                rebuilds: false,
+                is_cancelled: false,
+            };
             repair_state.copy_ordered(chunk, target, flight);
         }
         Ok(())
@@ -283,6 +289,7 @@ pub fn order_rebuild(namenode: &Namenode, view: &dyn View, copy: &CopyPlan) -> R
             since: Instant::now(),
             moves: false,
             rebuilds: true,
+            is_cancelled: false,
         };
         namenode.term.repair_state.copy_ordered(chunk, target, flight);
     }

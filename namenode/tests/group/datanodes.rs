@@ -165,7 +165,7 @@ impl<'g> Datanode<'g> {
                         self.records.iter().filter(|found| found.record.version >= *version).cloned().collect();
                     self.outcomes.push(Outcome::JournalEnded { chunk: *chunk, epoch: *epoch, records, fault: None });
                 }
-                Order::EndAppends { .. } | Order::Scrub { .. } => {}
+                Order::EndAppends { .. } | Order::Scrub { .. } | Order::CancelCopy { .. } => {}
                 Order::Encode { .. } | Order::CheckStripe { .. } | Order::Rebuild { .. } => {}
                 // The test answers these.
                 Order::CopyToClass { .. } | Order::MoveToClass { .. } => {}

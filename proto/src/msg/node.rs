@@ -221,6 +221,10 @@ pub enum Order {
     } = 11,
     /// Move the sealed replica to a volume of this class unless it is on one, and answer with `Outcome::Class`.
     MoveToClass { chunk: ChunkId, epoch: Epoch, class: Class } = 12,
+    /// Stop the queued or running copy of this chunk, and report `CopyFailed`. A copy that has all its frames, and a
+    /// rebuild that has begun, still finish. No replica changes.
+    #[since(10)]
+    CancelCopy { chunk: ChunkId } = 13,
 }
 
 /// A range of a source chunk that a compaction copies into a new chunk.

@@ -71,6 +71,21 @@ fn a_copy_goes_to_another_rack_unless_no_disk_there_has_space_or_it_has_failed_t
     assert_eq!(target(&hurt, &nodes), 3);
 }
 
+#[test]
+fn a_copy_is_needless_only_when_the_absent_replica_is_live_good_and_stays() {
+    let copying =
+        ChunkView { in_flight: vec![Flight { target: NodeId(4), source: Some(NodeId(1)) }], ..chunk(1, &[1, 2, 3]) };
+    let is_restored = |chunk: &ChunkView, third| {
+        planned(std::slice::from_ref(chunk), &nodes(4, &[(3, third)])).restored == [chunk.chunk]
+    };
+    assert!(is_restored(&copying, Liveness::Live));
+    assert!(
+        ![Liveness::Dead, Liveness::Suspect, Liveness::Leaving].into_iter().any(|third| is_restored(&copying, third))
+    );
+    assert!(!is_restored(&ChunkView { bad: vec![NodeId(3)], ..copying.clone() }, Liveness::Live));
+    assert!(!is_restored(&ChunkView { leaving: vec![NodeId(3)], ..copying.clone() }, Liveness::Live));
+}
+
 /// Makes a plan, and checks it.
 fn planned(chunks: &[ChunkView], nodes: &[NodeView]) -> Plan {
     let policy = Policy::default();

@@ -99,7 +99,7 @@ mod tests {
         repair_state.copy_ordered(
             chunk,
             TARGET,
-            CopyInFlight { source: Some(SOURCE), len: 1, since, moves, rebuilds: false },
+            CopyInFlight { source: Some(SOURCE), len: 1, since, moves, rebuilds: false, is_cancelled: false },
         );
         tokio::time::advance(TICK * ticks).await;
         let now = Instant::now();

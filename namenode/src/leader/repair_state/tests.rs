@@ -28,7 +28,14 @@ fn balance_is_stuck_when_nothing_can_be_moved_for_a_while() {
 fn a_copy_order_that_got_lost_is_given_up_and_one_under_way_is_not() {
     let (repair_state, start) = (RepairState::default(), Instant::now());
     for chunk in [1, 2] {
-        let copy = CopyInFlight { source: Some(NodeId(5)), len: 10, since: start, moves: false, rebuilds: false };
+        let copy = CopyInFlight {
+            source: Some(NodeId(5)),
+            len: 10,
+            since: start,
+            moves: false,
+            rebuilds: false,
+            is_cancelled: false,
+        };
         repair_state.copy_ordered(ChunkId(chunk), NodeId(9), copy);
     }
     repair_state.copying(NodeId(9), &[ChunkId(2)], start + Duration::from_secs(1));
@@ -45,7 +52,14 @@ fn a_completed_copy_stays_in_flight_until_its_commit_ends() {
     repair_state.copy_ordered(
         chunk,
         target,
-        CopyInFlight { source: Some(NodeId(5)), len: 10, since: start, moves: false, rebuilds: false },
+        CopyInFlight {
+            source: Some(NodeId(5)),
+            len: 10,
+            since: start,
+            moves: false,
+            rebuilds: false,
+            is_cancelled: false,
+        },
     );
     assert!(repair_state.commit_begins(chunk, target));
     assert!(!repair_state.commit_begins(chunk, target), "a repeated report was proposed again");
