@@ -20,6 +20,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use dfs_proto::msg::meta::ChunkLocation;
 use dfs_proto::{ChunkId, ErrorKind, Extent, InodeId, NodeId};
+use dfs_rpc::buffers::Buffer;
 use dfs_rpc::trace;
 use futures::{FutureExt, StreamExt, stream};
 use parking_lot::Mutex;
@@ -381,8 +382,11 @@ impl Client {
         Range { start, end }: Range<u64>,
         deadline: Deadline,
     ) -> std::result::Result<Front, Moved> {
-        let mut buffer = BytesMut::zeroed((end - start) as usize);
-        let left = Box::pin(self.read_fragments(file, extents, start, &mut buffer, deadline)).await;
+        let len = (end - start) as usize;
+        let mut buffer = Buffer::with_capacity(len);
+        let range = buffer.grow(len);
+        range.fill(0);
+        let left = Box::pin(self.read_fragments(file, extents, start, range, deadline)).await;
         let mut pieces = stream::iter(left)
             .map(|extent| async move { (extent, self.fetch(file, &extent, deadline, None).await) })
             .buffered(FETCHES);
@@ -390,9 +394,9 @@ impl Client {
         while let Some((extent, fetched)) = pieces.next().await {
             let Front { bytes, rest } = fetched?;
             let at = (extent.file_offset - start) as usize;
-            buffer[at..at + bytes.len()].copy_from_slice(&bytes);
+            range[at..at + bytes.len()].copy_from_slice(&bytes);
             if rest.is_some() {
-                buffer.truncate(at + bytes.len());
+                buffer.shrink(len - at - bytes.len());
                 return Ok(Front { bytes: buffer.freeze(), rest });
             }
         }

@@ -8,9 +8,10 @@ use std::os::unix::fs::FileExt;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
+use rustix::buffer::spare_capacity;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{OFlags, SeekFrom, seek};
-use rustix::io::Errno;
+use rustix::io::{Errno, pread, read};
 
 use super::status::{current_meta_of, meta_of, open_to_read};
 use super::{failure, stdout_if};
@@ -55,28 +56,26 @@ impl LocalReader {
 
     /// Reads until the buffer is full, the stream ends, or it pauses after some bytes.
     fn read_stream(&mut self) -> Result<Bytes> {
-        let (mut buffer, mut len) = (vec![0; READ_BYTES as usize], 0);
-        while len < buffer.len() {
+        let mut buffer = Vec::with_capacity(READ_BYTES as usize);
+        while buffer.len() < buffer.capacity() {
             self.bridge.check()?;
             let ready = poll(&mut [PollFd::new(&self.file, PollFlags::IN)], Some(&POLL));
             match ready {
-                Ok(0) if len > 0 => break,
+                Ok(0) if !buffer.is_empty() => break,
                 Ok(0) | Err(Errno::INTR) => continue,
                 Ok(_) => {}
                 Err(error) => return Err(failure(&self.node.path, error)),
             }
-            match self.file.read(&mut buffer[len..]) {
+            match read(&self.file, spare_capacity(&mut buffer)) {
                 Ok(0) => {
                     // A terminal reports the end only once.
                     self.node.meta.access = Access::Direct;
                     break;
                 }
-                Ok(more) => len += more,
-                Err(error) if matches!(error.kind(), io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock) => {}
+                Ok(_) | Err(Errno::INTR | Errno::AGAIN) => {}
                 Err(error) => return Err(failure(&self.node.path, error)),
             }
         }
-        buffer.truncate(len);
         buffer.shrink_to_fit();
         Ok(buffer.into())
     }
@@ -128,15 +127,17 @@ impl Reader for LocalReader {
         }
         let expected = self.node.meta.size_bytes.checked_sub(range.start);
         let len = expected.map_or(READ_BYTES, |left| if left == 0 { 4096 } else { left });
-        let mut buffer = vec![0; len.min(READ_BYTES).min(range.end - range.start) as usize];
+        let len = len.min(READ_BYTES).min(range.end - range.start) as usize;
+        // A zeroed buffer would cost a fault for each page, because the allocator gets its zeros from the kernel.
+        let mut buffer = Vec::with_capacity(len);
         loop {
-            match self.file.read_at(&mut buffer, range.start) {
-                Ok(len) => {
+            match pread(&self.file, spare_capacity(&mut buffer), range.start) {
+                Ok(_) => {
                     buffer.truncate(len);
                     buffer.shrink_to_fit();
                     return Ok(buffer.into());
                 }
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(Errno::INTR) => {}
                 Err(error) => return Err(failure(&self.node.path, error)),
             }
         }
