@@ -1,5 +1,6 @@
 //! The local file system as one side of a copy. A copy holds an `flock` on each temporary file that it writes.
 
+mod direct;
 mod file;
 mod long_path;
 mod status;

@@ -13,6 +13,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::{OFlags, SeekFrom, seek};
 use rustix::io::{Errno, pread, read};
 
+use super::direct::Direct;
 use super::status::{current_meta_of, meta_of, open_to_read};
 use super::{failure, stdout_if};
 use crate::error::{Failure, Result};
@@ -149,11 +150,12 @@ pub struct LocalWriter {
     node: Node,
     /// How much has been written, if this is a stream. A stream gets zeros for holes.
     streamed: Option<u64>,
+    direct: Direct,
 }
 
 impl LocalWriter {
     pub fn new(file: fs::File, node: Node, is_stream: bool) -> LocalWriter {
-        LocalWriter { file, node, streamed: is_stream.then_some(0) }
+        LocalWriter { file, node, streamed: is_stream.then_some(0), direct: Direct::default() }
     }
 
     fn failure(&self, error: io::Error) -> Failure {
@@ -176,7 +178,9 @@ impl Writer for LocalWriter {
 
     fn write(&mut self, offset: u64, bytes: Bytes) -> Result {
         if self.streamed.is_none() {
-            return self.file.write_all_at(&bytes, offset).map_err(|error| self.failure(error));
+            let is_written = self.direct.write(&self.file, offset, &bytes).map_err(|error| self.failure(error))?;
+            let written = if is_written { Ok(()) } else { self.file.write_all_at(&bytes, offset) };
+            return written.map_err(|error| self.failure(error));
         }
         self.extend(offset)?;
         self.streamed = Some(offset + bytes.len() as u64);
