@@ -1,6 +1,7 @@
 //! `cargo xtask bench`: the benchmarks. docs/benchmarks.md has their methods and figures.
 
 mod cephfs;
+mod commands;
 mod compactions;
 mod copy;
 mod crowd;
@@ -43,6 +44,8 @@ use xtask::{compat, programs};
 enum With {
     /// Compare dfs with MooseFS, CephFS, SeaweedFS, GlusterFS and the local disk on each workload
     Peers(peers::Options),
+    /// Time each data command, the gateways and the Python package, from a near and from a distant client
+    Commands(commands::Options),
     /// Measure the processor time of each serial task of the data path, and the rate at which it would fill a core
     Tasks(tasks::Options),
     /// Kill one of four data servers in dfs and in MooseFS, and measure detection, repair and the longest read
@@ -104,6 +107,7 @@ fn main() -> ExitCode {
 fn benchmark(with: &With) -> Result<()> {
     match with {
         With::Peers(options) => peers::run(options),
+        With::Commands(options) => commands::run(options),
         With::Tasks(options) => tasks::run(options),
         With::Heal(options) => heal::run(options),
         With::Leader(options) => leader::run(options),

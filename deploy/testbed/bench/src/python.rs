@@ -35,7 +35,8 @@ pub fn run(Options { place, report, extension, files, workers, rounds }: &Option
     ensure!(rustix::process::geteuid().is_root(), "the benchmark needs root, for cold caches");
     let (program, dir) = place.take()?;
     let site = dir.join("site");
-    let mut python = Command::new(package::for_benchmark(&site, extension.as_deref())?);
+    package::for_benchmark(&site, extension.as_deref())?;
+    let mut python = Command::new(package::python_with_s3fs()?);
     let layout = Layout { datanodes: 3, mounts: vec![dir.join("mnt")], mount_options: Vec::new(), ..Layout::default() };
     let cluster = Cluster::up(&program, &dir.join("dfs"), layout)?;
     let [url, id, secret] = s3::start_gateway(&cluster)?;

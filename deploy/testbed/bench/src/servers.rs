@@ -182,7 +182,7 @@ impl Drop for Network {
 }
 
 /// A command that runs in a namespace. It does not use `ip netns exec`, which hides mounts.
-fn enter(namespace: &str, program: impl AsRef<Path>) -> Command {
+pub fn enter(namespace: &str, program: impl AsRef<Path>) -> Command {
     let mut command = Command::new("nsenter");
     command.arg(format!("--net=/var/run/netns/{namespace}")).arg(program.as_ref());
     command

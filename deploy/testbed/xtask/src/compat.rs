@@ -21,6 +21,7 @@ use anyhow::{Context, Result, ensure};
 
 use self::Suite::{Alone, Failover, Shared};
 use self::bed::Bed;
+pub use self::clients::hdfs_python;
 use crate::run::{must, program, target_dir, workspace};
 use crate::{loopback, prerequisites, tools};
 
@@ -121,7 +122,7 @@ pub fn lint() -> Result<()> {
     let mut ruff = Command::new(python);
     ruff.args(["-m", "ruff", "check", "--no-cache", "compat", "cluster/tests/cluster/procedures/bin/systemctl"]);
     ruff.args(["cluster/tests/cluster/restarts.py", "kernel", "xtask/src/programs/parallel.py"]);
-    ruff.args(["cluster/tests/cluster/accidents.py", "xtask/src/programs/lmdb_transfers.py"]);
+    ruff.args(["cluster/tests/cluster/accidents.py", "xtask/src/programs/lmdb_transfers.py", "bench/src"]);
     must(ruff.current_dir(workspace().join("deploy/testbed")))
 }
 

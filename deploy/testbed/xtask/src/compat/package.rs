@@ -58,13 +58,16 @@ pub(super) fn long(program: &Path, dir: &Path) -> Result<String> {
     pytest(program, dir, "python-long", &mut builder(&python)?, "tests", &[LIBRARIES])
 }
 
-/// Lays out the package in `site`, with the `ready` extension or else an optimised build. Returns an interpreter that has
-/// s3fs, and needs `site` as its `PYTHONPATH`.
-pub fn for_benchmark(site: &Path, ready: Option<&Path>) -> Result<PathBuf> {
+/// Lays out the package in `site`, with the `ready` extension or else an optimised build. An interpreter needs `site`
+/// as its `PYTHONPATH`.
+pub fn for_benchmark(site: &Path, ready: Option<&Path>) -> Result<()> {
     match ready {
-        Some(extension) => assemble(site, extension)?,
-        None => assemble(site, &build_extension(Build::Optimised)?)?,
+        Some(extension) => assemble(site, extension),
+        None => assemble(site, &build_extension(Build::Optimised)?),
     }
+}
+
+pub fn python_with_s3fs() -> Result<PathBuf> {
     python("python-bench", &sources().join("bench/requirements.txt"))
 }
 
