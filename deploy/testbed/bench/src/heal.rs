@@ -46,7 +46,7 @@ const POLL: Duration = Duration::from_millis(50);
 const WARM_UP_READS: u64 = 100;
 /// The pause between reads leaves the cores to the repair.
 const READ_PAUSE: Duration = Duration::from_millis(10);
-/// The number of kills on an idle cluster in each round.
+/// The number of kills on an idle cluster in each round. All hit one server, whose machine limits its rate of ICMP errors.
 const KILLS: usize = 8;
 
 const ROWS: [&str; 6] = [
@@ -178,25 +178,26 @@ impl Bed {
 
     fn detect_dfs(&self, program: &Path) -> Result<Vec<Duration>> {
         let cluster = self.start_dfs(program)?;
-        let kill_and_restart = |victim: &String| {
+        let victim = &cluster.datanodes().pop().context("there are datanodes")?;
+        let kill_and_restart = |_| {
             cluster.wait_healthy(self.deadline)?;
             let noticed = kill_datanode(&cluster, victim, self.deadline)?;
             cluster.start(victim)?;
             poll(Instant::now(), self.deadline, || Ok(!is_dead(&cluster, victim)?))?;
             anyhow::Ok(noticed)
         };
-        cluster.datanodes().iter().cycle().take(KILLS).map(kill_and_restart).collect()
+        (0..KILLS).map(kill_and_restart).collect()
     }
 
     fn detect_moosefs(&self) -> Result<Vec<Duration>> {
-        let mut moosefs = self.start_moosefs()?;
-        let kill_and_restart = |victim: usize| {
+        let (mut moosefs, victim) = (self.start_moosefs()?, SERVERS - 1);
+        let kill_and_restart = |_| {
             let noticed = kill_chunk_server(&mut moosefs, victim, self.deadline)?;
             moosefs.start_chunk_server(victim)?;
             poll(Instant::now(), self.deadline, || moosefs.is_alive(victim))?;
             anyhow::Ok(noticed)
         };
-        (0..SERVERS).cycle().take(KILLS).map(kill_and_restart).collect()
+        (0..KILLS).map(kill_and_restart).collect()
     }
 
     /// Reads 4 KiB at random from the file, with cold caches, while `heal` runs. Also returns the longest read.
