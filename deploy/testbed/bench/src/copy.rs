@@ -1,6 +1,7 @@
 //! The part `copy` of `bench peers`: `dfs put` and `dfs get` of a large file, and `cp` on the mounts of the other sides.
 
 use std::fs::{self, File};
+use std::io;
 use std::path::Path;
 use std::process::Command;
 
@@ -20,7 +21,7 @@ impl Rows {
         let (bytes, back) = (fs::metadata(source)?.len(), source.with_extension("back"));
         let (on_a, on_b, in_cluster) = (mounts.a.join(NAME), mounts.b.join(NAME), format!("/{NAME}"));
         wait_for_deletions();
-        drop_caches();
+        drop_data(cluster)?;
         self.rate("put, or cp + fsync, cold", bytes, MbPerSecond, || match cluster {
             Some(cluster) => run(dfs(cluster)?.arg("put").arg(source).arg(&in_cluster)),
             None => cp(source, &on_a).and_then(|()| fsync(&on_a)),
@@ -31,7 +32,7 @@ impl Rows {
         // Each mount reads once, because it may keep a part of the file in its own memory.
         for (name, stored, is_synced) in [("get, or cp, cold", &on_b, false), ("get, or cp, cold + fsync", &on_a, true)]
         {
-            drop_caches();
+            drop_data(cluster)?;
             self.rate(name, bytes, MbPerSecond, || {
                 match cluster {
                     Some(cluster) => run(dfs(cluster)?.args(["get", &in_cluster]).arg(&back))?,
@@ -47,6 +48,15 @@ impl Rows {
             None => Ok(fs::remove_file(on_a)?),
         }
     }
+}
+
+/// Drops the caches, and then loads the program again, as the code of a peer's client stays in its running mount.
+fn drop_data(cluster: Option<&Cluster>) -> Result<()> {
+    drop_caches();
+    if let Some(cluster) = cluster {
+        io::copy(&mut File::open(cluster.dfs([]).get_program())?, &mut io::sink())?;
+    }
+    Ok(())
 }
 
 /// The command line in the network namespace of the first mount, so that its data takes the same way as a mount's.
