@@ -9,13 +9,12 @@ use std::time::Duration;
 
 use dfs_proto::Plane;
 use dfs_proto::limits::CONTROL_FRAME_MAX;
-use quinn::congestion::CubicConfig;
 use quinn::{AckFrequencyConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
 use rustix::net::sockopt::{
     set_socket_recv_buffer_size_force, set_socket_reuseport, set_socket_send_buffer_size_force,
 };
 
-use crate::congestion::{Floor, FlooredConfig};
+use crate::congestion::{FlooredCubicConfig, LocalFloor};
 use crate::error::RpcError;
 use crate::route;
 use crate::udp::fragment::{self, PACKET_MAX};
@@ -39,9 +38,6 @@ const CONNECTION_WINDOW: u32 = 64 << 20;
 const REQUEST_WINDOW: u32 = 2 * CONTROL_FRAME_MAX as u32;
 const REQUESTS_WINDOW: u32 = 8 * CONTROL_FRAME_MAX as u32;
 
-/// The initial congestion window. Inside a cluster, the first megabyte needs no slow start.
-const INITIAL_WINDOW: u64 = 2 << 20;
-
 /// The round-trip time that a connection assumes until it has measured one. A lost handshake packet is sent again after
 /// three times as long, which is a second with QUIC's default for the internet.
 const INITIAL_RTT: Duration = Duration::from_millis(10);
@@ -51,12 +47,12 @@ pub(crate) const STREAMS_MAX: u32 = 256;
 
 /// A standalone acknowledgement is sent after this many packets, or after this delay. Otherwise the reply to a request
 /// carries it, because a packet with only an acknowledgement costs both sides as much as one with a message. The count
-/// is less than half of the minimum window (`Floor`), so a sender whose window has shrunk does not wait for the delay,
-/// even if one acknowledgement is lost.
+/// is less than half of the minimum window on a local network (`LocalFloor`), so a sender whose window has shrunk does
+/// not wait for the delay there, even if one acknowledgement is lost.
 const ACK_EVERY: u32 = 14;
 const ACK_DELAY: Duration = Duration::from_millis(5);
 
-/// The same count for connections with long packets. The third packet is acknowledged at once, and the minimum window
+/// The same count for connections with long packets. The third packet is acknowledged at once, and that minimum window
 /// holds three.
 const ACK_EVERY_OF_LONG: u32 = 2;
 
@@ -116,24 +112,22 @@ fn size_packets(config: &mut TransportConfig, planes: &[Plane], peer: IpAddr) {
     let mut discovery = MtuDiscoveryConfig::default();
     let (ack_every, floor) = if planes == [Plane::Data] && !peer.is_loopback() {
         discovery.upper_bound(PACKET_MAX).black_hole_cooldown(SEARCH_SOON).interval(SEARCH_EVERY);
-        (ACK_EVERY_OF_LONG, Floor::OF_LONG)
+        (ACK_EVERY_OF_LONG, LocalFloor::OF_LONG)
     } else {
         let whole = fragment::datagram_len(route::datagram_max(peer));
         discovery.upper_bound(whole.min(WHOLE_PACKET_MAX.into()) as u16);
-        (ACK_EVERY, Floor::OF_WHOLE)
+        (ACK_EVERY, LocalFloor::OF_WHOLE)
     };
     if peer.is_loopback() {
         // The path is known to carry this size, so it is not probed, and a burst of loss does not shrink it.
         config.initial_mtu(WHOLE_PACKET_MAX).min_mtu(WHOLE_PACKET_MAX).initial_rtt(Duration::from_millis(1));
     }
-    let mut cubic = CubicConfig::default();
-    cubic.initial_window(INITIAL_WINDOW);
     let mut acks = AckFrequencyConfig::default();
     acks.ack_eliciting_threshold(VarInt::from_u32(ack_every)).max_ack_delay(Some(ACK_DELAY));
     config
         .mtu_discovery_config(Some(discovery))
         .ack_frequency_config(Some(acks))
-        .congestion_controller_factory(Arc::new(FlooredConfig(Arc::new(cubic), floor)));
+        .congestion_controller_factory(Arc::new(FlooredCubicConfig(floor)));
 }
 
 /// Binds a UDP socket with the largest buffers that the kernel allows. For users other than root, the limits are

@@ -7,6 +7,8 @@
 mod datagram_batch;
 pub(crate) mod fragment;
 mod inbox;
+#[cfg(test)]
+pub(crate) mod modelled_link;
 mod outbox;
 pub(crate) mod shared_port;
 
