@@ -5,9 +5,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use dfs_proto::limits::FRAME_MAX;
 use dfs_proto::msg::data::{DataRequest, FRAME_HEADER_LEN, ReadReply};
 use dfs_proto::msg::meta::ReplicaAt;
 use dfs_proto::{ErrorKind, FrameHeader, WireError};
+use dfs_rpc::buffers::Buffer;
 use dfs_rpc::{RecvStream, RpcError};
 
 use crate::node::{Node, data_target};
@@ -56,23 +58,26 @@ pub async fn request(
     }
 }
 
-/// Receives about `RECEIVE_BYTES` of frames. If the stream has ended, it also returns how. Frames that arrived before
-/// an error are usable.
+/// Receives about `RECEIVE_BYTES` of frames, into one buffer that is aligned for direct writes. If the stream has ended, it
+/// also returns how. Frames that arrived before an error are usable.
 pub async fn receive_frames(recv: &mut RecvStream) -> (Vec<(FrameHeader, Bytes)>, Option<Result<(), SourceError>>) {
-    let mut frames = Vec::new();
-    let mut bytes = 0;
-    while bytes < RECEIVE_BYTES {
+    let mut buffer = Buffer::with_capacity(RECEIVE_BYTES + FRAME_MAX as usize);
+    let mut headers = Vec::new();
+    let end = loop {
+        if buffer.as_ref().len() >= RECEIVE_BYTES {
+            break None;
+        }
         let header = match receive_header(recv).await {
             Ok(Some(header)) => header,
-            end => return (frames, Some(end.map(drop))),
+            end => break Some(end.map(drop)),
         };
-        match receive(recv.read_whole(header.len as usize)).await {
-            Ok(data) => frames.push((header, data)),
-            Err(error) => return (frames, Some(Err(error))),
+        match receive(recv.read_exact(buffer.grow(header.len as usize))).await {
+            Ok(()) => headers.push(header),
+            Err(error) => break Some(Err(error)),
         }
-        bytes += header.len as usize;
-    }
-    (frames, None)
+    };
+    let mut bytes = buffer.freeze();
+    (headers.into_iter().map(|header| (header, bytes.split_to(header.len as usize))).collect(), end)
 }
 
 /// The header of the next frame, or `None` at the end of the stream.

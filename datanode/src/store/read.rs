@@ -44,8 +44,7 @@ impl Store {
         let replica = self.readable(chunk, epoch, offset, len)?;
         let file = self.open_to_read(chunk, &replica)?;
         let stamp = file.stamp().ok();
-        // A read of more than a batch goes through the page cache, where the kernel reads ahead.
-        let file = if replica.state == State::Sealed && len <= BATCH_BYTES { file.streamed() } else { file };
+        let file = if replica.state == State::Sealed { file.streamed() } else { file };
         let reader = self.reader_of(chunk, replica, file, stamp, offset, len)?;
         if let Some(run) = cold::run_begun_by(offset, len) {
             let _pending = reader.watch.begin_read()?;
