@@ -28,7 +28,8 @@ impl Policy {
             Ok::<_, Fault>(if value == 0 { auto.min(limit.max()) } else { value } as u32)
         };
         let least = Policy::default();
-        let copies = limit(RepairLimit::Copies, (hardware.volumes as u64).max(least.copies_per_node.into()))?;
+        // A datanode runs one copy fewer. The last waits in its queue, so that its disks stay busy until the next plan.
+        let copies = limit(RepairLimit::Copies, (hardware.volumes as u64).max(least.copies_per_node.into()) + 1)?;
         let balance = rows::balance(view)?;
         Ok(Policy {
             copies_per_node: copies,
@@ -58,7 +59,7 @@ mod tests {
             let copies = (policy.copies_per_node, policy.urgent_copies_per_node, policy.moves_per_node);
             (copies, policy.drops_per_pass, policy.leaving_grace_ms)
         };
-        assert_eq!(limits(&rig, 1, 2), ((2, 8, 1), 1024, 300_000));
+        assert_eq!(limits(&rig, 1, 2), ((3, 12, 1), 1024, 300_000));
         assert_eq!(limits(&rig, 60, 64), ((16, 64, 4), 4096, 300_000));
         for (limit, value) in [(RepairLimit::Copies, 1), (RepairLimit::Drops, 10), (RepairLimit::GraceSeconds, 900)] {
             rig.apply(Command::SetSetting { setting: Setting::Repair(limit), value }).unwrap();
