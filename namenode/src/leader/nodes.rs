@@ -2,6 +2,7 @@
 //! once which datanodes are live.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -36,6 +37,7 @@ pub struct Seen {
     pub scrub: ScrubStatus,
     pub sync_latency: SyncLatency,
     pub place: Place,
+    addr: SocketAddr,
     heard: Instant,
     /// This process has sent a heartbeat after its port was reported closed, so a firewall may reject the probes.
     has_outlived_refusal: bool,
@@ -185,6 +187,7 @@ impl Nodes {
                 // A cluster on one machine may still have racks, as a trial.
                 machine: Some(heartbeat.addr.ip().to_canonical()).filter(|ip| !ip.is_loopback()),
             },
+            addr: heartbeat.addr,
             heard: now,
             has_outlived_refusal: !restarted && before.is_some_and(|before| was_refused || before.has_outlived_refusal),
             gained_volume,
@@ -303,10 +306,10 @@ impl Nodes {
     }
 
     /// Records that a probe sent `at` that time found the datanode's port closed. A later heartbeat means that the
-    /// datanode has returned.
-    pub fn refused(&self, node: NodeId, at: Instant) {
+    /// datanode has returned, and one with another address that it has moved.
+    pub fn refused(&self, node: NodeId, addr: SocketAddr, at: Instant) {
         let mut table = self.table.lock();
-        if table.seen.get(&node).is_none_or(|seen| seen.heard < at) {
+        if table.seen.get(&node).is_none_or(|seen| seen.heard < at && seen.addr == addr) {
             table.refused.insert(node);
         }
     }
@@ -505,6 +508,7 @@ mod tests {
 
     use super::*;
 
+    const ADDR: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 7000);
     const SUSPECT: Duration = Duration::from_secs(3);
     const VANISHED: Duration = Duration::from_secs(2);
     const DEAD: Duration = Duration::from_secs(10);
@@ -513,7 +517,7 @@ mod tests {
     fn heartbeat(boot: u64, leaving: bool) -> Heartbeat {
         Heartbeat {
             boot,
-            addr: std::net::SocketAddr::from(([127, 0, 0, 1], 7000)),
+            addr: ADDR,
             volumes: Vec::new(),
             digests: vec![0; DIGEST_SHARDS],
             open: Vec::new(),
@@ -584,7 +588,7 @@ mod tests {
         let at = |after: Duration| nodes.liveness(NodeId(1), start + after);
         assert!(nodes.is_probed(NodeId(1), start) && !nodes.is_probed(NodeId(1), start + DEAD));
 
-        nodes.refused(NodeId(1), start + VANISHED * 3 / 4);
+        nodes.refused(NodeId(1), ADDR, start + VANISHED * 3 / 4);
         assert_eq!(at(VANISHED * 3 / 4), Liveness::Suspect);
         assert_eq!(at(VANISHED), Liveness::Dead);
         assert_eq!(nodes.for_repair(&[NodeId(1)], &BTreeMap::new(), start + SUSPECT)[0].since_ms, 1000);
@@ -594,7 +598,7 @@ mod tests {
         nodes.heard(NodeId(1), &heartbeat(2, false), start + SUSPECT, clock);
         assert_eq!(at(SUSPECT), Liveness::Live);
         // The answer to an earlier probe.
-        nodes.refused(NodeId(1), start + SUSPECT);
+        nodes.refused(NodeId(1), ADDR, start + SUSPECT);
         assert_eq!(at(SUSPECT), Liveness::Live);
         assert_eq!(at(SUSPECT + VANISHED), Liveness::Live);
     }
@@ -607,7 +611,9 @@ mod tests {
         assert_eq!(is_probed_from(start), [false, true], "it may be starting");
         nodes.heard(node, &heartbeat(1, false), start, Timestamp::default());
         let later = start + Duration::from_millis(1);
-        nodes.refused(node, later);
+        nodes.refused(node, SocketAddr::new(ADDR.ip(), ADDR.port() + 1), later);
+        assert_eq!(nodes.liveness(node, later), Liveness::Live, "that was its address before it restarted");
+        nodes.refused(node, ADDR, later);
         assert_eq!(nodes.liveness(node, later), Liveness::Dead);
         for (boot, is_probed) in [(1, false), (1, false), (2, true)] {
             nodes.heard(node, &heartbeat(boot, false), later, Timestamp::default());
@@ -621,7 +627,7 @@ mod tests {
         let nodes = Nodes::new(PATIENCE, start);
         nodes.heard(NodeId(1), &heartbeat(1, true), start, Timestamp::default());
         assert!(!nodes.is_probed(NodeId(1), start + VANISHED));
-        nodes.refused(NodeId(1), start + VANISHED);
+        nodes.refused(NodeId(1), ADDR, start + VANISHED);
         assert_eq!(nodes.liveness(NodeId(1), start + VANISHED), Liveness::Leaving);
     }
 

@@ -77,7 +77,7 @@ impl Knock {
         for (&(node, addr), probe) in self.probes.iter().filter(|((node, _), _)| is_round || is_overdue(*node)) {
             asked.push(async move {
                 match probe.is_closed(patience).await {
-                    Ok(true) => namenode.nodes.refused(node, now),
+                    Ok(true) => namenode.nodes.refused(node, addr, now),
                     Ok(false) => {}
                     Err(error) => debug!(%node, %addr, %error, "cannot probe a datanode"),
                 }
