@@ -233,8 +233,12 @@ impl<'a> Planner<'a> {
             let reason = who.filter(|_| expected >= target).unwrap_or(Reason::CopyUnderWay);
             self.wait(chunk, reason);
         }
-        if !chunk.in_flight.is_empty() && staying.len() >= target && !self.lacks_main(chunk, &staying) {
-            self.plan.restored.push(chunk.chunk);
+        if !chunk.in_flight.is_empty() {
+            // A datanode that crashes during each scan must not keep the copies from finishing.
+            let confirmed = self.confirmed(chunk);
+            if confirmed.len() >= target && !self.lacks_main(chunk, &confirmed) {
+                self.plan.restored.push(chunk.chunk);
+            }
         }
         let min_copies = usize::from(self.policy.min_copies);
         // A replica that only has to move protects the data until it has moved.

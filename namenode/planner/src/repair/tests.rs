@@ -79,6 +79,9 @@ fn a_copy_is_needless_only_when_the_absent_replica_is_live_good_and_stays() {
         planned(std::slice::from_ref(chunk), &nodes(4, &[(3, third)])).restored == [chunk.chunk]
     };
     assert!(is_restored(&copying, Liveness::Live));
+    let mut scanning = nodes(4, &[]);
+    scanning[2].scanned = false;
+    assert_eq!(planned(std::slice::from_ref(&copying), &scanning).restored, []);
     assert!(
         ![Liveness::Dead, Liveness::Suspect, Liveness::Leaving].into_iter().any(|third| is_restored(&copying, third))
     );
