@@ -46,7 +46,8 @@ impl Store {
         let stamp = file.stamp().ok();
         let file = if replica.state == State::Sealed { file.streamed() } else { file };
         let reader = self.reader_of(chunk, replica, file, stamp, offset, len)?;
-        if let Some(run) = cold::run_begun_by(offset, len) {
+        // The kernel reads ahead of a longer read by itself, and all of it at once would delay the other readers.
+        if let Some(run) = cold::run_begun_by(offset, len).filter(|_| len <= BATCH_BYTES) {
             let _pending = reader.watch.begin_read()?;
             reader.file.prefetch_run(run.start..run.end.min(replica.len));
         }
