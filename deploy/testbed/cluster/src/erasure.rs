@@ -13,7 +13,9 @@ use crate::fault::poll_until;
 use crate::local::Cluster;
 
 /// Namenode settings with which leftover chunks are encoded, and outdated stripes dissolved, after a second.
-pub const QUICK_TIMERS: &str = "[timers]\nstripe_wait_ms = 1000\ncompaction_after_ms = 1000\n";
+/// Repair is delayed, so that a test can kill several datanodes and read before a rebuild.
+pub const QUICK_TIMERS: &str =
+    "[timers]\nstripe_wait_ms = 1000\ncompaction_after_ms = 1000\ndatanode_vanished_ms = 2000\n";
 
 /// Files with known contents. Each is stored by a command of its own, and so has a chunk of its own.
 #[derive(Default)]

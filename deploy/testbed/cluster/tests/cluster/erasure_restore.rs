@@ -27,7 +27,7 @@ fn wait_for_replicas(cluster: &Cluster, counts: &[usize]) {
 /// Loses the namenode and the datanodes `lost`, and restores the backup. The cluster stays in safe mode.
 pub fn restore_without(cluster: &Cluster, backup: &str, lost: &[String]) {
     let namenode = cluster.dir().join("nn1");
-    for node in lost.iter().map(String::as_str).chain(["nn1"]) {
+    for node in ["nn1"].into_iter().chain(lost.iter().map(String::as_str)) {
         cluster.kill(node).unwrap();
     }
     fs::remove_dir_all(namenode.join("data")).unwrap();
