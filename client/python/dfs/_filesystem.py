@@ -4,7 +4,7 @@ import errno
 import io
 import os
 from collections.abc import Buffer, Callable, Iterable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from typing import Any, Literal, TypeVar, overload
 
@@ -14,7 +14,7 @@ from fsspec.compression import compr
 from fsspec.core import get_compression
 from fsspec.implementations.local import LocalFileSystem
 
-from . import _operands, _paths, _process, _sides
+from . import _operands, _paths, _process, _sides, _threads, _transfers
 from ._appender import COMPRESSIONS, Appender
 from ._download import download
 from ._mapper import Mapper
@@ -23,6 +23,7 @@ from ._paths import StrPath, encode, error, normalize
 from ._reader import Reader
 from ._sides import Cluster, Local, Operands
 from ._transaction import Transactions
+from ._transfers import Plan
 from ._writer import Deferred, TextWriter, Writer
 
 Offsets = Iterable[int | None] | int | None
@@ -184,6 +185,13 @@ class DfsFileSystem(Namespace, Transactions):
                 results[key] = iter([result] * len(wanted) if isinstance(result, OSError) else result)
         return [next(results[key]) for key in keys]
 
+    def pipe(self, path: str | dict[str, Buffer], value: Buffer | None = None, **kwargs: Any) -> None:
+        if isinstance(path, dict):
+            pairs = [(data, normalize(one)) for one, data in path.items()]
+            _transfers.run(self, lambda data, one: self.pipe_file(one, data, **kwargs), pairs, Cluster(self))
+        else:
+            super().pipe(path, value, **kwargs)
+
     def pipe_file(self, path: StrPath, value: Buffer, mode: str = "overwrite", **kwargs: Any) -> None:
         with self.open(path, _write_mode(mode), **kwargs) as writer:
             writer.write(value)
@@ -192,18 +200,51 @@ class DfsFileSystem(Namespace, Transactions):
         return Mapper(root, self, *args, **kwargs)
 
     def copy(
-        self, path1: Paths, path2: Paths, recursive: bool = False, maxdepth: int | None = None, **kwargs: Any
+        self,
+        path1: Paths,
+        path2: Paths,
+        recursive: bool = False,
+        maxdepth: int | None = None,
+        on_error: str | None = None,
+        **kwargs: Any,
     ) -> None:
         operands, known = _of_copy(self, path1, self, path2, recursive, maxdepth)
-        super().copy(*operands, recursive, maxdepth, _known=known, **kwargs)
+        AbstractFileSystem.copy(plan := Plan(self), *operands, recursive, maxdepth, **kwargs)
+        skips_missing = recursive if on_error is None else on_error != "raise"
 
-    def put(self, lpath: Paths, rpath: Paths, recursive: bool = False, *args: Any, **kwargs: Any) -> None:
-        operands, known = _of_copy(LocalFileSystem(), lpath, self, rpath, recursive, kwargs.get("maxdepth"))
-        super().put(*operands, recursive, *args, _known=known, **kwargs)
+        def copy(source: str, target: str) -> None:
+            with suppress(FileNotFoundError) if skips_missing else nullcontext():
+                self.cp_file(source, target, _known=known, **kwargs)
 
-    def get(self, rpath: Paths, lpath: Paths, recursive: bool = False, *args: Any, **kwargs: Any) -> None:
-        operands, known = _of_copy(self, rpath, LocalFileSystem(), lpath, recursive, kwargs.get("maxdepth"))
-        super().get(*operands, recursive, *args, _known=known, **kwargs)
+        _transfers.run(self, copy, plan.pairs, Cluster(self), [source for source, _ in plan.pairs])
+
+    def put(
+        self,
+        lpath: Paths,
+        rpath: Paths,
+        recursive: bool = False,
+        callback: Callback = DEFAULT_CALLBACK,
+        maxdepth: int | None = None,
+        **kwargs: Any,
+    ) -> None:
+        operands, known = _of_copy(LocalFileSystem(), lpath, self, rpath, recursive, maxdepth)
+        AbstractFileSystem.put(plan := Plan(self), *operands, recursive, maxdepth=maxdepth, **kwargs)
+        put = _transfers.with_progress(partial(self.put_file, _known=known, **kwargs), callback, len(plan.pairs))
+        _transfers.run(self, put, plan.pairs, Cluster(self))
+
+    def get(
+        self,
+        rpath: Paths,
+        lpath: Paths,
+        recursive: bool = False,
+        callback: Callback = DEFAULT_CALLBACK,
+        maxdepth: int | None = None,
+        **kwargs: Any,
+    ) -> None:
+        operands, known = _of_copy(self, rpath, LocalFileSystem(), lpath, recursive, maxdepth)
+        AbstractFileSystem.get(plan := Plan(self), *operands, recursive, maxdepth=maxdepth, **kwargs)
+        get = _transfers.with_progress(partial(self.get_file, _known=known, **kwargs), callback, len(plan.pairs))
+        _transfers.run(self, get, plan.pairs, Local(self))
 
     def cp_file(self, path1: StrPath, path2: StrPath, **kwargs: Any) -> None:
         """The copy shares the data of the source."""
@@ -255,7 +296,9 @@ class DfsFileSystem(Namespace, Transactions):
             # A decompressor has no size.
             callback.set_size(size := getattr(source, "size", None))
             while data := source.read(self.blocksize):
+                _threads.check_interrupted()
                 callback.relative_update(target.write(data))
+            _threads.check_interrupted()
             if size and source.tell() < size:
                 raise error(errno.ESTALE, rpath, "the source was truncated during the copy")
 
@@ -268,7 +311,7 @@ def _of_copy(
     recursive: bool,
     maxdepth: int | None,
 ) -> tuple[tuple[Any, Any], Operands]:
-    """The operands to give to fsspec, and the keyword argument that it passes on for each file."""
+    """The operands to give to fsspec, and what the copy of each file needs to know about them."""
     source = source if isinstance(source, str | os.PathLike) else list(source)
     operands = _operands.of_copy(origin, source, destination, target, recursive, maxdepth)
     return operands, _operands.describe(origin, source, target, recursive, maxdepth)

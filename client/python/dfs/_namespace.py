@@ -12,7 +12,7 @@ from typing import Any
 
 from fsspec import AbstractFileSystem
 
-from . import _native, _operands, _paths, _process
+from . import _native, _operands, _paths, _process, _threads
 from ._paths import StrPath, encode, error, normalize
 
 Info = dict[str, Any]
@@ -30,6 +30,7 @@ class Namespace(AbstractFileSystem):
     _expands_patterns = True
 
     def _client(self) -> _native.Client:
+        _threads.check_interrupted()
         return _process.client(self.cluster, self.timeout)
 
     @classmethod
@@ -172,11 +173,14 @@ class Namespace(AbstractFileSystem):
     def rm(self, path: Paths, recursive: bool = False, maxdepth: int | None = None) -> None:
         """Removes files, or whole trees. Removes a symbolic link itself."""
         _refuse_depth(maxdepth)
-        for one in sorted(self._entries(path), reverse=True):
+
+        def remove(one: str) -> None:
             if recursive and self._stat(one, follow=False).get("type") == "directory":
                 self._client().remove_tree(encode(one))
             else:
                 self.rm_file(one)
+
+        _threads.by_depth(remove, self._entries(path)[::-1], lambda one: -one.count("/"))
 
     def mv(
         self, path1: Paths, path2: Paths, recursive: bool = False, maxdepth: int | None = None, **kwargs: Any

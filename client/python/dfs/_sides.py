@@ -3,6 +3,7 @@
 import errno
 import os
 import stat
+from collections.abc import Hashable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -41,6 +42,10 @@ class Cluster:
     def kind(self, path: StrPath, follow: bool) -> str | None:
         """fsspec's `type`, or None if the path does not exist."""
         return self._fs._stat(path, follow).get("type")
+
+    def inode(self, path: StrPath) -> Hashable:
+        """Identifies what the path leads to. None if that does not exist."""
+        return self._fs._stat(path).get("ino")
 
     def permissions(self, path: StrPath) -> Permissions:
         return Permissions(*self._fs._client().permissions(encode(path)))
@@ -85,6 +90,14 @@ class Local:
         except FileNotFoundError, NotADirectoryError:
             return None
         return {stat.S_IFREG: "file", stat.S_IFDIR: "directory", stat.S_IFLNK: "link"}.get(kind, "other")
+
+    def inode(self, path: StrPath) -> Hashable:
+        """As `Cluster.inode`."""
+        try:
+            found = os.stat(path)
+        except FileNotFoundError, NotADirectoryError:
+            return None
+        return found.st_dev, found.st_ino
 
     def permissions(self, path: StrPath) -> Permissions:
         found = os.stat(path)

@@ -9,7 +9,7 @@ from collections.abc import Buffer, Callable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Any
 
-from . import _native, _paths
+from . import _native, _paths, _threads
 from ._lock import FileLock
 
 # The client uploads in pieces of this size.
@@ -146,6 +146,7 @@ class Writer(io.BufferedIOBase):
                 number, cause = self._failure
                 raise _paths.error(number, self.path, f"the file was discarded after an earlier failure: {cause}")
             try:
+                _threads.check_interrupted()
                 yield
             except BaseException as error:
                 self._failure = getattr(error, "errno", None) or errno.EIO, repr(error)
