@@ -1,3 +1,4 @@
+from collections.abc import Callable
 from os import PathLike
 from pathlib import Path
 from typing import Any, Self, final
@@ -7,6 +8,7 @@ __all__ = ["AppendHandle", "Client", "ReadHandle", "WriteHandle", "find_cluster"
 type _Permissions = tuple[int, int, int, bytes | None]
 
 def find_cluster(named: str | PathLike[str] | None) -> Path: ...
+def set_interrupt_check(check: Callable[[], None]) -> None: ...
 
 @final
 class Client:

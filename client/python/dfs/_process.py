@@ -13,6 +13,7 @@ import os
 import shutil
 import tempfile
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 from types import ModuleType
 from typing import Protocol
@@ -59,6 +60,11 @@ def client(cluster: str, timeout: float) -> _native.Client:
             description = f"Python on {os.uname().nodename}, process {os.getpid()}"
             state.clients[key] = _extension().Client(cluster, round(timeout * 1000), description)
         return state.clients[key]
+
+
+def set_interrupt_check(check: Callable[[], None]) -> None:
+    """Makes this thread's waits for the cluster end if `check` raises an exception."""
+    _extension().set_interrupt_check(check)
 
 
 def flush_at_exit(file: _File) -> None:

@@ -7,6 +7,8 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
+from . import _process
+
 THREADS_MAX = 16
 # After Ctrl-C, the threads get this long to remove their temporary files.
 _CLEANUP_S = 1
@@ -27,6 +29,7 @@ def each[T](work: Callable[[T], object], items: Sequence[T]) -> None:
 
     def serve() -> None:
         _thread.interrupted = interrupted
+        _process.set_interrupt_check(check_interrupted)
         with suppress(IndexError):
             while not (failures or interrupted.is_set()):
                 index, item = waiting.popleft()

@@ -21,4 +21,6 @@ mod _native {
     use crate::client::{Client, find_cluster};
     #[pymodule_export]
     use crate::files::{AppendHandle, ReadHandle, WriteHandle};
+    #[pymodule_export]
+    use crate::runtime::set_interrupt_check;
 }

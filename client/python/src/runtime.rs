@@ -1,5 +1,6 @@
 //! Runs the client's futures for Python threads.
 
+use std::cell::RefCell;
 use std::sync::OnceLock;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
@@ -17,8 +18,24 @@ const THREADS_MAX: usize = 4;
 /// The longest delay between Ctrl-C and `KeyboardInterrupt`.
 const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Waits for `work` without the interpreter lock, and cancels it if a signal handler raises an exception. An error
-/// becomes an `OSError` for `path`.
+thread_local! {
+    static INTERRUPT_CHECK: RefCell<Option<Py<PyAny>>> = const { RefCell::new(None) };
+}
+
+/// Makes this thread's waits call `check`, and end if it raises an exception. Signals reach only the main thread.
+#[pyfunction]
+pub fn set_interrupt_check(check: Py<PyAny>) {
+    INTERRUPT_CHECK.set(Some(check));
+}
+
+fn check_interrupts(py: Python<'_>) -> PyResult<()> {
+    py.check_signals()?;
+    let check = INTERRUPT_CHECK.with_borrow(|check| check.as_ref().map(|check| check.clone_ref(py)));
+    check.map_or(Ok(()), |check| check.call0(py).map(drop))
+}
+
+/// Waits for `work` without the interpreter lock, and cancels it if a signal handler or the thread's check raises an
+/// exception. An error becomes an `OSError` for `path`.
 pub fn wait<T: Send + 'static>(
     py: Python<'_>,
     path: &[u8],
@@ -30,7 +47,7 @@ pub fn wait<T: Send + 'static>(
         let result = &mut result;
         match py.detach(move || result.recv_timeout(SIGNAL_INTERVAL)) {
             Ok(result) => return result.map_err(|error| os_error(&error, path)),
-            Err(RecvTimeoutError::Timeout) => py.check_signals().inspect_err(|_| task.abort())?,
+            Err(RecvTimeoutError::Timeout) => check_interrupts(py).inspect_err(|_| task.abort())?,
             Err(RecvTimeoutError::Disconnected) => return Err(PyRuntimeError::new_err("the dfs client panicked")),
         }
     }

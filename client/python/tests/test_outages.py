@@ -2,11 +2,12 @@ import errno
 import itertools
 import os
 import signal
+import threading
 
 import pytest
 
-from bed import MIB, command, fails, paused
-from dfs import DfsFileSystem
+from bed import MIB, command, fails, paused, wait_until
+from dfs import DfsFileSystem, _threads
 
 
 def interrupt(call):
@@ -36,6 +37,19 @@ def test_ctrl_c_ends_a_wait_and_leaves_the_client_usable(cluster, top, path):
         large.commit()
     fs.pipe(f"{top}/later", b"x")
     assert fs.cat(top, recursive=True) == {path: b"old", f"{top}/later": b"x"}
+
+
+def test_ctrl_c_ends_the_waits_of_a_calls_threads(cluster, top):
+    fs, threads = DfsFileSystem(timeout=86_400), []
+    fs.pipe({f"{top}/{name}": b"x" for name in "ab"})
+
+    def wait_for_the_cluster(path):
+        threads.append(threading.current_thread())
+        fs.ls(path)
+
+    with paused(cluster, "nn1"):
+        interrupt(lambda: _threads.each(wait_for_the_cluster, [top, top]))
+        wait_until(lambda: not any(thread.is_alive() for thread in threads))
 
 
 def test_an_outage_is_not_taken_for_a_missing_file(cluster, path):
