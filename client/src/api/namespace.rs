@@ -419,7 +419,10 @@ impl Dfs {
             if releasing.is_none() {
                 self.client.lost_its_name(attr.inode).await;
             } else if let Some(file) = self.client.files.get(attr.inode) {
-                // The file was closed before its data was stored.
+                // The file was closed before its data was stored. Another client may have it open, and must find the synced part.
+                if !self.client.delegated.keeps(attr.inode) {
+                    let _ = Box::pin(self.client.end_journal(&file, self.client.deadline())).await;
+                }
                 self.client.discard_removed(&file);
             }
         }

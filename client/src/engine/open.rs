@@ -19,6 +19,7 @@ use crate::boxed::Boxed;
 use crate::cluster::session::session_lost;
 use crate::engine::client::Client;
 use crate::engine::rights;
+use crate::engine::write::journal;
 use crate::error::{Error, Result, unexpected_answer};
 use crate::inode::readahead::Sequential;
 use crate::inode::state::FileState;
@@ -310,12 +311,14 @@ impl Client {
             let inner = file.inner.lock();
             (inner.delegation.has_appends(), inner.nameless)
         };
-        if is_log && !is_nameless {
+        let is_in_turn = journal::goes_with_locks(self, file.inode);
+        if (is_log || is_in_turn && journal::is_journaled(self, file.inode)) && !is_nameless {
             // It will probably be opened again. Timers commit its data, close its chunk and return its delegation.
             return;
         }
         rights::give_up(self, Kind::Size, file.inode);
         if self.delegated.has_journal()
+            && !is_in_turn
             && let Ok(mut keeping) = file.keeping.try_lock()
         {
             // The session's journal suits a file that is opened for each sync.

@@ -30,7 +30,7 @@ pub(crate) use saved::SavedFile;
 
 /// A file gets a journal after this many syncs in a short time. Starting and ending a journal costs as much as a few
 /// syncs.
-const SYNCS_MIN: u32 = 4;
+pub(crate) const SYNCS_MIN: u32 = 4;
 
 /// The client's cached state and pending operations for one inode.
 pub(crate) struct FileState {
@@ -474,6 +474,8 @@ pub(crate) struct ReadNote {
 pub(crate) struct Keeping {
     pub journal: Option<Journal>,
     pub heat: Heat<SYNCS_MIN>,
+    /// When the last journal ended that paid for itself within one turn with the file's locks.
+    pub useful_turn: Option<Instant>,
 }
 
 pub(crate) struct Journal {

@@ -24,7 +24,7 @@ impl Kind {
     fn delay_max(self) -> Duration {
         match self {
             Kind::Locks => DELAY_MAX,
-            // The turn is that of the token for the end of the file.
+            // The turn is that of the token for the end of the file, or that of its locks.
             Kind::Size => Duration::ZERO,
             Kind::Directory => DIRECTORY_TURN_MAX,
         }
@@ -290,11 +290,22 @@ impl Table {
         // The leader makes a request for a directory wait for its other holders, which may be waiting for this recall.
         if held.phase == Phase::Asked && kind != Kind::Directory {
             Readiness::Blocked
-        } else if is_busy && !held.is_given_up && now < since + kind.delay_max() {
+        } else if held.is_given_up {
+            Readiness::Due
+        } else if is_busy && now < since + kind.delay_max()
+            || kind == Kind::Size && self.is_in_lock_turn(inode, since, now)
+        {
             Readiness::InTurn
         } else {
             Readiness::Due
         }
+    }
+
+    /// Whether other clients wait for the file's locks, and the client's turn with them goes on. A recall names only the inode,
+    /// so without this a waiter would end the holder's journal at the start of each turn.
+    fn is_in_lock_turn(&self, inode: InodeId, since: Instant, now: Instant) -> bool {
+        self.delegations.get(&(Kind::Locks, inode)).is_some_and(|locks| locks.phase == Phase::Held && locks.waiters > 0)
+            && self.delegation_readiness(Kind::Locks, inode, since, now) == Readiness::InTurn
     }
 
     pub(super) fn order_return(&mut self, kind: Kind, inode: InodeId) {

@@ -106,6 +106,21 @@ fn a_held_lock_delays_a_recall_for_a_while_and_an_idle_return_for_good() {
 }
 
 #[test]
+fn a_journal_lasts_for_the_turn_with_the_locks_only_while_others_wait_for_those() {
+    let both = [Kind::Locks, Kind::Size].map(Right::Delegation);
+    for (waiters, at_once, after_turn) in [(1, &both[..0], &both[..]), (0, &both[1..], &both[..1])] {
+        let (mut table, now) = (Table::default(), Instant::now());
+        table.ask(Kind::Locks, FILE, SESSION, now);
+        table.granted(Kind::Locks, FILE, Some(Turn::started(now, TURN, TURN)), now);
+        table.hold(Kind::Size, FILE, SESSION, now);
+        table.share_turn(Kind::Locks, FILE, waiters);
+        [Kind::Locks, Kind::Size].into_iter().for_each(|kind| table.recall(kind, FILE, now));
+        assert_eq!(begun(&mut table, now), at_once);
+        assert_eq!(begun(&mut table, now + TURN), after_turn);
+    }
+}
+
+#[test]
 fn the_files_of_a_directory_wait_for_its_turn_and_other_directories_go_together() {
     let (mut table, now, directory) = (Table::default(), Instant::now(), InodeId(1));
     table.ask(Kind::Directory, directory, SESSION, now);

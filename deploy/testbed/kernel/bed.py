@@ -81,6 +81,9 @@ class Bed:
     def queries(self):
         return self._cluster.queries() if self._cluster else 0
 
+    def commits(self) -> int:
+        return self._cluster.commits() if self._cluster else 0
+
     def fuse_calls(self):
         return self._cluster.fuse_calls() if self._cluster else 0
 

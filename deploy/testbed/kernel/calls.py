@@ -211,6 +211,16 @@ def lock(fd, family, kind, start=0, length=0, wait=False):
     fcntl.fcntl(fd, commands[family][wait], _lock_request(kind, start, length))
 
 
+def increment(path: str, count: int) -> None:
+    """Raises the number in a file `count` times, and opens, locks and closes the file each time."""
+    for _ in range(count):
+        fd = open_file(path, "+")
+        lock(fd, "flock", "exclusive", wait=True)
+        os.pwrite(fd, b"%08d" % (int(os.pread(fd, 8, 0)) + 1), 0)
+        lock(fd, "flock", "unlock")
+        os.close(fd)
+
+
 def is_locked(fd, kind, start, length):
     """Whether `F_GETLK` reports a conflict."""
     reply = fcntl.fcntl(fd, fcntl.F_GETLK, _lock_request(kind, start, length))

@@ -21,6 +21,7 @@ HDFS_SUPERUSER = "hdfs"
 QUERY_COUNTS = re.compile(
     r'^dfs_namenode_request_duration_seconds_count\{op="(?:lookup|getattr|open)"\} (\d+)', re.MULTILINE
 )
+COMMIT_COUNTS = re.compile(r'^dfs_namenode_request_duration_seconds_count\{op="commit"\} (\d+)', re.MULTILINE)
 FUSE_COUNTS = re.compile(r'^dfs_mount_operation_duration_seconds_count\{op="\w+"\} (\d+)', re.MULTILINE)
 SWITCH_COUNT = re.compile(r"^voluntary_ctxt_switches:\s+(\d+)", re.MULTILINE)
 # As in `cluster/src/ports.rs`, whose reservations this module shares.
@@ -81,6 +82,10 @@ class Cluster:
     def queries(self):
         """The look-ups, attribute queries and opens that the namenodes have answered."""
         return _sum_metrics(QUERY_COUNTS, self._namenode_addresses)
+
+    def commits(self) -> int:
+        """The commits of file data that the namenodes have answered."""
+        return _sum_metrics(COMMIT_COUNTS, self._namenode_addresses)
 
     def fuse_calls(self):
         """The calls from the kernel that the mounts have answered."""

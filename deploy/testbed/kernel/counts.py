@@ -5,6 +5,7 @@ import os
 import time
 from typing import NamedTuple
 
+import calls
 from agent import FIRST, ROOT, SECOND
 from verdict import expect, require
 
@@ -12,6 +13,8 @@ from verdict import expect, require
 CHEAP_OPERATIONS, ATTEMPTS = 5, 100
 IDLE_SWITCHES_PER_SECOND = 35
 IDLE_PERIOD_S, IDLE_PERIODS = 5, 4
+# Each turn with the lock has a few commits, and a turn has fewer updates if the machine is slow for a moment.
+UPDATES, COMMITS_PER_UPDATE, UPDATE_ROUNDS = 300, 0.4, 4
 
 
 class Cost(NamedTuple):
@@ -103,6 +106,22 @@ def polling_a_file(agents, _names):
     return lambda: expect("the replaced file", agents[0].read_file("file"), b"message"), prepare
 
 
+def reopening_a_locked_file(bed):
+    """Two mounts take turns, and each keeps the file's journal for its turn."""
+    agents, rates = [bed.agent(0), bed.agent(1)], []
+    while not rates or rates[-1] > COMMITS_PER_UPDATE:
+        require(len(rates) < UPDATE_ROUNDS, f"the updates had these commits each: {rates}")
+        name = f"counter{len(rates)}"
+        agents[0].write_file(name, b"0")
+        before = bed.commits()
+        for agent in agents:
+            agent.submit("increment", calls.increment, name, UPDATES)
+        for agent in agents:
+            agent.result()
+        rates.append((bed.commits() - before) / (len(agents) * UPDATES))
+        expect("the counter", int(bed.agent(2).read_file(name)), len(agents) * UPDATES)
+
+
 def idle_mount(bed):
     """The first periods may still have work that earlier calls have left."""
     reader, writer = bed.agent(0), bed.agent(1)
@@ -128,5 +147,5 @@ LIMITS = (
     (polling_a_file, Cost(7, 3), Cost(8, 3)),
 )
 # The idle mount comes first, before the other cases give it connections to all datanodes.
-CASES = {"idle-mount": idle_mount}
+CASES = {"idle-mount": idle_mount, "reopening-a-locked-file": reopening_a_locked_file}
 CASES |= {workload.__name__.replace("_", "-"): counted(workload, *limits) for workload, *limits in LIMITS}

@@ -130,6 +130,23 @@ def times(administrator, user, number):
     expect("the link count", after.nlink, before.nlink + 1)
 
 
+def listing(administrator, user, number):
+    """The mount lists a crowded directory without attributes, and the kernel then asks for those of each entry."""
+    name = f"listed{number}"
+    for size in (1, 2):
+        administrator.write_file(f"busy/{name}", bytes(size))
+        stored = administrator.stat(f"busy/{name}")
+        expect("the listed entry", user.call(find_entry, "busy", name), (stored.inode, True, size))
+    administrator.unlink(f"busy/{name}")
+    expect("the removed entry", user.call(find_entry, "busy", name), None)
+
+
+def find_entry(directory, name):
+    with os.scandir(directory) as entries:
+        found = [(entry.inode(), entry.is_file(), entry.stat().st_size) for entry in entries if entry.name == name]
+    return found[0] if found else None
+
+
 def rename_after_exchange(bed):
     """The user's kernel drops the names in a moved directory, and finds one of their files again."""
     user, other = bed.agent(0), bed.agent(1)
@@ -204,8 +221,28 @@ def open_during_removal(bed):
         expect("its content", user.call(os.read, fd, 9), b"data")
 
 
-CHECKS = (mode, owner, acl, open_directory, rename, replacement, new_file_attribute, times)
+def append_lines(path, count):
+    for _ in range(count):
+        fd = calls.open_file(path, "a")
+        os.write(fd, b"line")
+        os.close(fd)
+
+
+def removal_with_journal(bed):
+    """A closed file can still have its last updates in a journal. A mount that has it open must find them."""
+    writer, reader = bed.agent(0), bed.agent(1)
+    for update, content in ((calls.increment, b"00000030"), (append_lines, b"0" + 30 * b"line")) * 2:
+        writer.write_file("file", b"0")
+        fd = reader.open_file("file", "r")
+        writer.call(update, "file", 30)
+        writer.unlink("file")
+        expect("the removed file", reader.read_all(fd), content)
+        reader.close(fd)
+
+
+CHECKS = (mode, owner, acl, open_directory, rename, replacement, new_file_attribute, times, listing)
 CASES = {f"crowd-{check.__name__.replace('_', '-')}": in_a_crowd(check) for check in CHECKS}
 CASES |= {
-    case.__name__.replace("_", "-"): case for case in (rename_after_exchange, lock_after_timeouts, open_during_removal)
+    case.__name__.replace("_", "-"): case
+    for case in (rename_after_exchange, lock_after_timeouts, open_during_removal, removal_with_journal)
 }

@@ -16,8 +16,8 @@ use crate::deadline::Deadline;
 use crate::engine::client::Client;
 use crate::engine::rights::{self, Asking, Steps};
 use crate::error::{Error, Result};
-use crate::rights::Return;
 use crate::rights::delegations::{Kind, Usage};
+use crate::rights::{Cause, Return};
 use crate::turn::Turn;
 
 /// The most lock delegations at one time.
@@ -125,6 +125,10 @@ pub(crate) struct LockReturn {
 impl Steps for LockReturn {
     async fn drain(client: &Arc<Client>, order: &Return) -> LockReturn {
         let (inode, session) = (order.inodes[0], order.session.expect("a delegation has a session"));
+        if order.cause == Cause::Recall {
+            // The next lock of another client would recall this delegation too.
+            rights::give_up(client, Kind::Size, inode);
+        }
         LockReturn { inode, lock_table: client.locks.of(inode, session).lock_owned().await }
     }
 

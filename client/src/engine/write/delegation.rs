@@ -22,11 +22,12 @@ use crate::deadline::Deadline;
 use crate::engine::client::Client;
 use crate::engine::rights::{Asking, Steps};
 use crate::engine::write::file::require_size;
+use crate::engine::write::journal;
 use crate::engine::write::upload::ON_BEHALF_OF_GRANTS;
 use crate::error::{Result, unexpected_answer};
 use crate::inode::delegation::Delegation;
 use crate::inode::dirty::{Mark, UPLOAD_MAX};
-use crate::inode::state::{FileState, Inner, Journal};
+use crate::inode::state::{FileState, Inner, Journal, SYNCS_MIN};
 use crate::mode::Fallocate;
 use crate::rights::Return;
 use crate::rights::delegations::Kind;
@@ -272,6 +273,9 @@ impl Steps for SizeReturn {
         client.kick_uploader(&file);
         if let Some(Journal { writer, records, .. }) = keeping.journal.take() {
             keeping.heat.ended(records);
+            if records >= SYNCS_MIN && journal::goes_with_locks(client, inode) {
+                keeping.useful_turn = Some(Instant::now());
+            }
             writer.close().await;
         }
         drop(keeping);

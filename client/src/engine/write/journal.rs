@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use dfs_proto::msg::meta::{Op, OpReply};
@@ -25,13 +26,24 @@ use crate::error::{Result, unexpected_answer};
 use crate::inode::dirty::{JournalSync, UploadId};
 use crate::inode::state::{FileState, Journal, Keeping};
 use crate::rights::delegations::Kind;
+use crate::turn::ROUND;
 
 /// The most files that have a journal at one time. Each needs its own append streams.
 const JOURNALS_MAX: usize = 16;
 
+/// A turn with a file's locks is too short to count its syncs first. For this long after a useful journal, which covers the
+/// turns of all other mounts, the first sync of a turn therefore starts one.
+const NEXT_TURN: Duration = ROUND.saturating_mul(2);
+
 /// Whether the file has a journal, or is about to get one.
-pub(super) fn is_journaled(client: &Client, inode: InodeId) -> bool {
+pub(crate) fn is_journaled(client: &Client, inode: InodeId) -> bool {
     client.rights.with(|table| table.is_in_use(Kind::Size, inode))
+}
+
+/// Whether the file's journal belongs to the client's turn with its locks, and so outlasts a close. The client will probably
+/// open such a file again, and other clients must recall the locks anyway. In a delegated directory, the session's journal serves.
+pub(crate) fn goes_with_locks(client: &Client, inode: InodeId) -> bool {
+    client.rights.has(Kind::Locks, inode) && !client.delegated.holds(inode)
 }
 
 fn journal_count(client: &Client) -> usize {
@@ -130,7 +142,10 @@ impl Client {
         if !may_journal || is_journaled(self, file.inode) {
             return;
         }
-        let worth_it = file.keeping.try_lock().is_ok_and(|mut keeping| keeping.heat.rises(Instant::now()));
+        let worth_it = file.keeping.try_lock().is_ok_and(|mut keeping| {
+            let takes_turns = keeping.useful_turn.is_some_and(|ended| ended.elapsed() < NEXT_TURN);
+            keeping.heat.rises(Instant::now()) || takes_turns && goes_with_locks(self, file.inode)
+        });
         if worth_it && journal_count(self) < JOURNALS_MAX {
             let (client, file) = (self.clone(), file.clone());
             tokio::spawn(async move {
