@@ -4,6 +4,7 @@ pub(crate) mod cached;
 mod lookup;
 pub(crate) mod prefetch;
 mod readers;
+mod repeated;
 mod scan;
 pub(crate) mod tracking;
 
@@ -155,10 +156,20 @@ impl Client {
             if only_read && let Some(handle) = self.open_from_ahead(caller, inode, mode) {
                 return covered(handle);
             }
+            if mode.write
+                && leader_decides.is_some()
+                && let Some(handle) = self.repeat_open(caller, inode, mode)
+            {
+                return covered(handle);
+            }
+            let sent = self.sending_open(inode, before).filter(|_| mode.write);
             let (_opening, OpenedFile { attr, grant, front }) = match only_read {
                 true => (self.opening(inode).await, self.open_with_next(caller, inode).await?),
                 false => self.open_at_leader(caller, inode, mode, || self.opening(inode)).await?,
             };
+            if let Some(sent) = sent {
+                self.keep_for_repeating(sent, caller, &attr, &grant);
+            }
             let handle = self.opened(caller, &attr, &grant, mode);
             self.learn_front(&handle.file, front);
             covered(handle)

@@ -13,8 +13,8 @@ from verdict import expect, require
 CHEAP_OPERATIONS, ATTEMPTS = 5, 100
 IDLE_SWITCHES_PER_SECOND = 35
 IDLE_PERIOD_S, IDLE_PERIODS = 5, 4
-# Each turn with the lock has a few commits, and a turn has fewer updates if the machine is slow for a moment.
-UPDATES, COMMITS_PER_UPDATE, UPDATE_ROUNDS = 300, 0.4, 4
+# Each turn with the lock has a few commits and queries, and a turn has fewer updates if the machine is slow for a moment.
+UPDATES, REQUESTS_PER_UPDATE, UPDATE_ROUNDS = 300, 0.5, 4
 
 
 class Cost(NamedTuple):
@@ -107,19 +107,20 @@ def polling_a_file(agents, _names):
 
 
 def reopening_a_locked_file(bed):
-    """Two mounts take turns, and each keeps the file's journal for its turn."""
+    """Two mounts take turns, and each keeps the file's journal and its open for its turn."""
     agents, rates = [bed.agent(0), bed.agent(1)], []
-    while not rates or rates[-1] > COMMITS_PER_UPDATE:
-        require(len(rates) < UPDATE_ROUNDS, f"the updates had these commits each: {rates}")
+    while not rates or max(rates[-1]) > REQUESTS_PER_UPDATE:
+        require(len(rates) < UPDATE_ROUNDS, f"the updates had these commits and queries each: {rates}")
         name = f"counter{len(rates)}"
         agents[0].write_file(name, b"0")
-        before = bed.commits()
+        commits, queries = bed.commits(), bed.queries()
         for agent in agents:
             agent.submit("increment", calls.increment, name, UPDATES)
         for agent in agents:
             agent.result()
-        rates.append((bed.commits() - before) / (len(agents) * UPDATES))
-        expect("the counter", int(bed.agent(2).read_file(name)), len(agents) * UPDATES)
+        updates = len(agents) * UPDATES
+        rates.append(((bed.commits() - commits) / updates, (bed.queries() - queries) / updates))
+        expect("the counter", int(bed.agent(2).read_file(name)), updates)
 
 
 def idle_mount(bed):

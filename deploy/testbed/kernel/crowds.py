@@ -240,9 +240,27 @@ def removal_with_journal(bed):
         reader.close(fd)
 
 
+def reopening_after_chmod(bed):
+    """The mount repeats the opens of a file with a journal by itself, but only while its permissions stay the same."""
+    owner, user = bed.agent(0, ROOT), bed.agent(0, FIRST)
+    owner.write_file("file", b"0")
+    for administrator in (owner, bed.agent(1, ROOT)) * 2:
+        user.increment("file", 30)
+        administrator.chmod("file", 0o644)
+        expect_error("an open for writing", errno.EACCES, user.open_file, "file", "+")
+        administrator.chmod("file", 0o666)
+    expect("the counter", int(bed.agent(2).read_file("file")), 120)
+
+
 CHECKS = (mode, owner, acl, open_directory, rename, replacement, new_file_attribute, times, listing)
 CASES = {f"crowd-{check.__name__.replace('_', '-')}": in_a_crowd(check) for check in CHECKS}
 CASES |= {
     case.__name__.replace("_", "-"): case
-    for case in (rename_after_exchange, lock_after_timeouts, open_during_removal, removal_with_journal)
+    for case in (
+        rename_after_exchange,
+        lock_after_timeouts,
+        open_during_removal,
+        removal_with_journal,
+        reopening_after_chmod,
+    )
 }

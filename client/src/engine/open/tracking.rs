@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use super::readers::Readers;
+use super::repeated::RepeatedOpens;
 use crate::boxed::Boxed;
 use crate::cluster::leader::ATTEMPT;
 use crate::cluster::session::Session;
@@ -39,6 +40,7 @@ pub(crate) struct OpenFiles {
     /// Allows one report at a time, so that an inode is not reported as closed after it has been reopened.
     pub reporting: tokio::sync::Mutex<()>,
     pub(super) readers: Readers,
+    pub(super) repeated: RepeatedOpens,
     pub(super) removed_closes: RemovedCloses,
 }
 
