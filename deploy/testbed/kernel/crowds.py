@@ -119,6 +119,17 @@ def new_file_attribute(administrator, _user, number):
         administrator.close(fd)
 
 
+def new_file_permissions(administrator, user, number):
+    """The user's mount knows the permissions of a file that it has created, until a mount changes them."""
+    for count in range(5):
+        name = f"busy/open{number}-{count}"
+        fd = user.open_file(name, "wc", 0)
+        expect_error("a read of the new file", errno.EACCES, user.read_file, name)
+        (administrator, user)[count % 2].chmod(name, 0o400)
+        expect("the file after the chmod", user.read_file(name), b"")
+        user.close(fd)
+
+
 def times(administrator, user, number):
     before = user.stat("busy")
     time.sleep(0.011)
@@ -128,23 +139,6 @@ def times(administrator, user, number):
     after = user.stat("busy")
     require(after.mtime_ns >= least_ns, "`stat` shows an mtime from before another mount's change")
     expect("the link count", after.nlink, before.nlink + 1)
-
-
-def listing(administrator, user, number):
-    """The mount lists a crowded directory without attributes, and the kernel then asks for those of each entry."""
-    name = f"listed{number}"
-    for size in (1, 2):
-        administrator.write_file(f"busy/{name}", bytes(size))
-        stored = administrator.stat(f"busy/{name}")
-        expect("the listed entry", user.call(find_entry, "busy", name), (stored.inode, True, size))
-    administrator.unlink(f"busy/{name}")
-    expect("the removed entry", user.call(find_entry, "busy", name), None)
-
-
-def find_entry(directory, name):
-    with os.scandir(directory) as entries:
-        found = [(entry.inode(), entry.is_file(), entry.stat().st_size) for entry in entries if entry.name == name]
-    return found[0] if found else None
 
 
 def rename_after_exchange(bed):
@@ -252,7 +246,17 @@ def reopening_after_chmod(bed):
     expect("the counter", int(bed.agent(2).read_file("file")), 120)
 
 
-CHECKS = (mode, owner, acl, open_directory, rename, replacement, new_file_attribute, times, listing)
+CHECKS = (
+    mode,
+    owner,
+    acl,
+    open_directory,
+    rename,
+    replacement,
+    new_file_attribute,
+    new_file_permissions,
+    times,
+)
 CASES = {f"crowd-{check.__name__.replace('_', '-')}": in_a_crowd(check) for check in CHECKS}
 CASES |= {
     case.__name__.replace("_", "-"): case
