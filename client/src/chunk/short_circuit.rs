@@ -256,11 +256,10 @@ impl ChunkFile {
     pub fn read_cached(&self, offset: u32, len: u32) -> Option<Bytes> {
         let wanted = self.frames_in(offset, offset + len)?;
         let (place, total) = self.place_of(wanted);
-        let bytes = buffers::filled(total, |bytes| {
-            let read = preadv2(&self.file, &mut [IoSliceMut::new(bytes)], place, ReadWriteFlags::NOWAIT);
-            if read == Ok(total) { Ok(()) } else { Err(()) }
-        });
-        self.verified(wanted, bytes.ok()?, offset, len).ok()
+        let mut bytes = vec![0; total];
+        let read = preadv2(&self.file, &mut [IoSliceMut::new(&mut bytes)], place, ReadWriteFlags::NOWAIT);
+        read.ok().filter(|read| *read == total)?;
+        self.verified(wanted, bytes.into(), offset, len).ok()
     }
 
     /// The position of consecutive frames in the file, and their total length.

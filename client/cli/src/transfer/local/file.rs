@@ -129,7 +129,6 @@ impl Reader for LocalReader {
         let expected = self.node.meta.size_bytes.checked_sub(range.start);
         let len = expected.map_or(READ_BYTES, |left| if left == 0 { 4096 } else { left });
         let len = len.min(READ_BYTES).min(range.end - range.start) as usize;
-        // A zeroed buffer would cost a fault for each page, because the allocator gets its zeros from the kernel.
         let mut buffer = Vec::with_capacity(len);
         loop {
             match pread(&self.file, spare_capacity(&mut buffer), range.start) {
