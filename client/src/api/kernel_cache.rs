@@ -8,7 +8,6 @@ use dfs_proto::{Attr, InodeId, Name};
 
 use crate::api::dfs::Dfs;
 use crate::engine::kernel_cache::{Invalidator, Mark};
-use crate::engine::tokens;
 
 impl Dfs {
     /// Registers the callback that invalidates the kernel's cached attributes. Until then every TTL is zero. Only the
@@ -60,12 +59,14 @@ impl Dfs {
         self.local(parent).client.lease_listed_name(parent, name, &self.as_entry(attr), at_most)
     }
 
-    /// The owner, the mode and the kinds of extended attributes of a busy directory or a new file, if the client knows these but
-    /// [`Dfs::getattr`] would need a request. The other fields may be outdated, so the result is only good for a permission check.
-    pub fn cached_permissions(&self, inode: InodeId) -> Option<Attr> {
-        let client = &self.local(inode).client;
-        let known = client.cache.only_permissions(inode).or_else(|| tokens::new_file_permissions(client, inode));
-        known.filter(|_| client.delegated.leaves_to_leader(&Query::GetAttr { inode }))
+    /// The owner, the mode and the kinds of extended attributes of a busy directory, if the cache has these but [`Dfs::getattr`]
+    /// would need a request. The other fields may be outdated, so the result is only good for a permission check.
+    pub fn cached_permissions(&self, directory: InodeId) -> Option<Attr> {
+        let client = &self.local(directory).client;
+        client
+            .cache
+            .only_permissions(directory)
+            .filter(|_| client.delegated.leaves_to_leader(&Query::GetAttr { inode: directory }))
     }
 
     /// As [`Dfs::cached_permissions`], instead of [`Dfs::lookup`].

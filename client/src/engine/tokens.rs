@@ -252,20 +252,6 @@ pub(crate) async fn stat(client: &Arc<Client>, caller: &Caller, inode: InodeId) 
     client.getattr(caller, inode).await
 }
 
-/// The attributes of a new file that is still open for writing and untouched, unless the metadata cache has them. The leader
-/// recalls the token of that open before another client changes the owner, the mode or an extended attribute.
-pub(crate) fn new_file_permissions(client: &Client, inode: InodeId) -> Option<Attr> {
-    let file = client.files.get(inode).filter(|_| client.tokens.is_used())?;
-    let attr = {
-        let inner = file.inner.lock();
-        (inner.is_untouched() && inner.handles > inner.read_only_handles).then(|| inner.attr.clone())?
-    };
-    // The cache learns nothing while a change by this client has an unknown outcome.
-    let is_certain = client.sessions.current().is_some_and(|session| session.lease_lasts())
-        && client.cache.may_learn(client.cache.asked(), inode);
-    (is_certain && !client.cache.has_attr(inode) && !client.rights.with(|table| table.is_shared(inode))).then_some(attr)
-}
-
 fn needs_tokens(client: &Client, inode: InodeId) -> bool {
     client.rights.with(|table| table.is_shared(inode)) && !client.delegated.holds(inode)
 }

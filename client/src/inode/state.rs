@@ -57,8 +57,6 @@ pub(crate) struct FileState {
 pub(crate) struct Inner {
     /// The latest attributes from the namenode.
     pub attr: Attr,
-    /// The client has seen more than one ctime. A late answer can put an older one back into `attr`.
-    has_changed: bool,
     pub map: ExtentMap,
     pub blocks: Blocks,
     pub writes: WriteState,
@@ -188,11 +186,6 @@ impl Inner {
         self.closed_early == Some(self.writes.mark())
     }
 
-    /// Whether the file is still as it was created, as far as this client has seen.
-    pub fn is_untouched(&self) -> bool {
-        !self.has_changed && self.attr.ctime == self.attr.crtime && self.writes.is_empty()
-    }
-
     /// Whether a crash of this client would lose written data.
     pub fn has_unsynced(&self) -> bool {
         !self.writes.is_empty() && self.synced != Some(self.writes.mark())
@@ -233,7 +226,6 @@ impl Inner {
 
     /// Applies newer attributes, and drops what was cached of older content.
     pub fn observe(&mut self, attr: &Attr) {
-        self.has_changed |= attr.ctime != self.attr.ctime;
         if self.record_superseded((attr.version, attr.mtime) != (self.attr.version, self.attr.mtime)) {
             return;
         }
@@ -414,7 +406,6 @@ impl FileState {
                 map: ExtentMap::default(),
                 blocks: Blocks::default(),
                 attr,
-                has_changed: false,
                 writes: WriteState::default(),
                 hashing: Hashing::default(),
                 delegation: Delegation::default(),

@@ -144,7 +144,7 @@ LIMITS = (
     (passing_a_file, Cost(21, 3), Cost(26, 3)),
     (claiming_a_job, Cost(7, 2), Cost(11, 2)),
     (making_a_directory, Cost(8, 2), Cost(12, 2)),
-    (listing_a_new_file, Cost(18, 3), Cost(24, 3)),
+    (listing_a_new_file, Cost(18, 4), Cost(24, 4)),
     (polling_a_file, Cost(7, 3), Cost(8, 3)),
 )
 # The idle mount comes first, before the other cases give it connections to all datanodes.

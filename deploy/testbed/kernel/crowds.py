@@ -120,7 +120,7 @@ def new_file_attribute(administrator, _user, number):
 
 
 def new_file_permissions(administrator, user, number):
-    """The user's mount knows the permissions of a file that it has created, until a mount changes them."""
+    """A change of permissions applies at once to a new file that is still open."""
     for count in range(5):
         name = f"busy/open{number}-{count}"
         fd = user.open_file(name, "wc", 0)

@@ -27,7 +27,6 @@ impl Fs {
         handle.map_or(Ok(()), |handle| self.handles.require_intact(handle))?;
         // The kernel uses the same request for `stat` and for its permission checks.
         if let Some(attr) = self.dfs.cached_permissions(inode).filter(|_| who.only_resolves_paths()) {
-            self.prepare_size(who, &attr, false).await;
             return Ok(attr);
         }
         // The kernel names a handle only if it needs the size for a read or a seek.
