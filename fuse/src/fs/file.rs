@@ -317,12 +317,9 @@ impl Fs {
             Box::pin(self.drop_range(inode, 0..u64::MAX)).await;
         }
         if !is_mapped {
-            self.drop_overtaken(inode, who.thread, open.first_fill, written.clone(), is_direct).await;
+            self.drop_overtaken(inode, who.thread, open.first_fill, written, is_direct).await;
         }
         drop(appending);
-        if !is_direct && !is_mapped {
-            self.drop_unread(inode, &written).await;
-        }
         // After a write that goes through its cache, the kernel requests the sync itself.
         if self.sync_flag.is_set() || synced && open.file.mode().append {
             self.sync_file(&open).await?;

@@ -28,9 +28,6 @@ pub(super) const LOCKED_WAIT: Duration = Duration::from_millis(100);
 /// How long a request waits for a concurrent read or append, which may be waiting for the cluster.
 pub(super) const REQUEST_WAIT: Duration = Duration::from_secs(5);
 
-/// The mount drops the pages of a file that no program reads in steps of this size. No folio of the kernel is larger.
-const UNREAD_STEP: u64 = 4 << 20;
-
 /// Makes the kernel drop the cached pages of a range, or of the whole file.
 pub type DropPages = Arc<dyn Fn(InodeId, Option<Range<u64>>) + Send + Sync>;
 
@@ -159,15 +156,6 @@ impl Fs {
         }
     }
 
-    /// Called before the answer to a write through the cache. Without a reader, the written pages are useless, because the
-    /// next `open` drops them. Dropping them now lets a stream reuse a few pages instead of evicting other files.
-    pub(super) async fn drop_unread(&self, inode: InodeId, written: &Range<u64>) {
-        if let Some(pages) = passed_by(written).filter(|_| !self.open_inodes.is_readable(inode)) {
-            // A reader that has just opened the file may have locked one of them.
-            let _ = Box::pin(timeout(LOCKED_WAIT, self.invalidate(inode, Some(pages)))).await;
-        }
-    }
-
     /// Whether a new reader should bypass the cache, because this mount appends to the file or another one writes it. A cached
     /// read takes its pages before it checks the size, so an append in between would make it return the zeros that fill the old
     /// last page. After another mount's truncation, the kernel can also ignore a short read, and return the zeros that it adds.
@@ -195,25 +183,9 @@ impl Fs {
     }
 }
 
-/// The steps before a write that has the first byte of a step. The write has locked none of their pages.
-fn passed_by(written: &Range<u64>) -> Option<Range<u64>> {
-    let end = written.start - written.start % UNREAD_STEP;
-    (end > 0 && written.contains(&written.start.next_multiple_of(UNREAD_STEP))).then_some(0..end)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_stream_drops_its_earlier_pages_once_in_each_step() {
-        let ends = |len: u64| {
-            let writes = (0..3 * UNREAD_STEP / len + 1).map(|number| number * len..(number + 1) * len);
-            Vec::from_iter(writes.filter_map(|written| passed_by(&written)).map(|pages| pages.end / UNREAD_STEP))
-        };
-        assert_eq!(ends(1 << 20), [1, 2, 3]);
-        assert_eq!(ends(10_000), [1, 2]);
-    }
 
     fn racing(fills: &mut Fills, thread: u32, opened: u64) -> Vec<(u64, u64)> {
         fills.take_racing(thread, opened, &(4000..5000)).iter().map(|fill| (fill.range.start, fill.range.end)).collect()

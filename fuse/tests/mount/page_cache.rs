@@ -1,14 +1,13 @@
-//! What writes leave in the kernel's page cache, also while other threads open the file and read it.
+//! Writes while other threads open the file and read it into the kernel's page cache.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, Write};
-use std::os::fd::AsRawFd;
+use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
-use crate::{noise, on_mount};
+use crate::on_mount;
 
 const OWN_WRITES: &str = "Within one mount, a write is seen by every later read and `stat` through any descriptor";
 const READERS: usize = 3;
@@ -85,28 +84,4 @@ fn concurrent_readers_hide_no_append() {
         (number + 1) * 8
     });
     assert_eq!(missed, (0, 0));
-}
-
-/// The bytes of the file in the page cache, or `None` before Linux 6.5. `mincore` would need a descriptor for reading.
-#[expect(unsafe_code, reason = "no library wraps `cachestat`")]
-fn cached_bytes(file: &File) -> Option<usize> {
-    const CACHESTAT: libc::c_long = 451;
-    let (whole_file, mut counts) = ([0u64; 2], [0u64; 5]);
-    // SAFETY: the arrays have the layouts of `cachestat_range` and `cachestat`.
-    if unsafe { libc::syscall(CACHESTAT, file.as_raw_fd(), whole_file.as_ptr(), counts.as_mut_ptr(), 0) } != 0 {
-        assert_eq!(io::Error::last_os_error().raw_os_error(), Some(libc::ENOSYS));
-        return None;
-    }
-    Some(counts[0] as usize * rustix::param::page_size())
-}
-
-#[test]
-fn a_stream_without_a_reader_leaves_only_its_end_in_the_cache() {
-    let Some(dir) = on_mount("the mount drops the pages behind a writer") else { return };
-    let (path, bytes) = (dir.path().join("stream"), noise(1, 25 << 20));
-    let mut file = File::create(&path).unwrap();
-    bytes.chunks(1_000_000).for_each(|piece| file.write_all(piece).unwrap());
-    let cached = cached_bytes(&file);
-    assert!(cached.is_none_or(|cached| cached < 10 << 20), "{cached:?} bytes are cached");
-    assert!(std::fs::read(&path).unwrap() == bytes);
 }
