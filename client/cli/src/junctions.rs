@@ -10,11 +10,12 @@ use dfs_proto::{Attr, Caller, ErrorKind, InodeId, Name, Timestamp};
 use dfs_trees::migration::{self, restored};
 
 use crate::context::Context;
-use crate::error::{Failure, Result, Tally};
+use crate::error::{Failure, Result};
 use crate::groups::promptly;
 use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::text::quote;
+use crate::walk::{Step, Steps};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum State {
@@ -93,21 +94,22 @@ pub async fn explain(dfs: &Dfs, failure: Failure) -> Failure {
     entry.and_then(|entry| Some(Failure::of(kind, entry.fault()?).at(quote(&entry.path)))).unwrap_or(failure)
 }
 
-/// As `Remote::attr_of`, but it reports and skips a junction that is out of reach, which must not hide the other entries.
-pub async fn attr_or_report(
-    context: &Context,
+/// As `Remote::attr_of`, but it skips a junction that is out of reach, which must not hide the other entries. It adds
+/// that failure to `steps`.
+pub async fn attr_or_report<T: Send + 'static>(
     remote: &Remote,
     (parent, entry): (InodeId, &DirEntry),
     path: &DfsPath,
-    tally: &mut Tally,
+    steps: &mut Steps<T>,
 ) -> Result<Option<Attr>> {
-    let (asked, mut attr) = (remote.attr_of(parent, entry), None);
+    let asked = remote.attr_of(parent, entry);
     if !remote.dfs.is_junction(entry.inode) {
         return asked.await;
     }
-    let asked = promptly(GroupId::of_inode(entry.inode), asked).await.map_err(|failure| failure.at(path));
-    context.out.keep_going(tally, asked.map(|found| attr = found))?;
-    Ok(attr)
+    promptly(GroupId::of_inode(entry.inode), asked).await.or_else(|failure| {
+        steps.push(Step::ready(Err(failure.at(path))));
+        Ok(None)
+    })
 }
 
 pub fn unexpected() -> Failure {

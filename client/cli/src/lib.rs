@@ -32,3 +32,4 @@ pub mod transfer;
 pub mod units;
 pub mod users;
 pub mod verbs;
+pub mod walk;

@@ -1,17 +1,12 @@
 //! Access to the cluster by path, on behalf of one caller. The file commands share it.
 
-use std::collections::BTreeMap;
-
 use dfs_client::Dfs;
-use dfs_client::api::moved::is_removed;
 use dfs_client::files::entries::Entries;
 pub use dfs_client::files::reserved::Purpose;
-use dfs_proto::msg::groups::GroupId;
 use dfs_proto::msg::meta::DirEntry;
 use dfs_proto::{Attr, Caller, ErrorKind, FileKind, InodeId, Name};
 
-use crate::error::{Failure, Result, Tally};
-use crate::output::Output;
+use crate::error::{Failure, Result};
 use crate::path::DfsPath;
 
 #[derive(Clone)]
@@ -145,19 +140,6 @@ impl Remote {
         Ok(if self.dfs.scope().await?.users.map(&self.caller).uid == 0 { Purpose::All } else { Purpose::Show })
     }
 
-    /// Walks everything at and below `path`, each directory before its entries. It follows no symlinks, except `path`
-    /// itself if `follow` is set.
-    pub async fn walk(&self, path: &DfsPath, follow: bool, purpose: Purpose) -> Result<Walk<'_>> {
-        let attr = if follow { self.stat(path).await? } else { self.lstat(path).await? };
-        Ok(Walk {
-            remote: self,
-            purpose,
-            start: Some((path.clone(), attr)),
-            stack: Vec::new(),
-            silent: BTreeMap::new(),
-        })
-    }
-
     /// The path in the cluster that `path` leads to. It differs if symbolic links are followed as a mount shows them.
     pub async fn real(&self, path: &DfsPath, follow: bool) -> Result<DfsPath> {
         match path.view() {
@@ -176,102 +158,5 @@ impl Remote {
             return Err(Failure::of(ErrorKind::NotADirectory, "not a directory"));
         }
         Ok(attr)
-    }
-}
-
-/// A walk over a tree. It keeps one page in memory for each level.
-pub struct Walk<'a> {
-    remote: &'a Remote,
-    purpose: Purpose,
-    start: Option<(DfsPath, Attr)>,
-    stack: Vec<Level>,
-    /// The error of each metadata group that did not respond, so that the walk waits for it only once.
-    silent: BTreeMap<GroupId, Failure>,
-}
-
-struct Level {
-    path: DfsPath,
-    listing: Entries,
-    page: std::vec::IntoIter<DirEntry>,
-}
-
-/// One step of a walk: the path, the attributes, and the depth below the start.
-pub struct Visit {
-    pub path: DfsPath,
-    pub attr: Attr,
-    pub depth: usize,
-}
-
-impl Walk<'_> {
-    /// The next inode, or `None` at the end. After an error, the walk continues with the next entry.
-    pub async fn next(&mut self) -> Result<Option<Visit>> {
-        if let Some((path, attr)) = self.start.take() {
-            self.enter(&path, &attr);
-            return Ok(Some(Visit { path, attr, depth: 0 }));
-        }
-        loop {
-            let depth = self.stack.len();
-            let Some(level) = self.stack.last_mut() else { return Ok(None) };
-            let Some(entry) = level.page.next() else {
-                match level.listing.next().await {
-                    Ok(Some(page)) => level.page = page.into_iter(),
-                    Ok(None) => {
-                        self.stack.pop();
-                    }
-                    Err(error) => {
-                        let path = level.path.clone();
-                        self.stack.pop();
-                        return Err(Failure::from(error).at(path));
-                    }
-                }
-                continue;
-            };
-            let path = level.path.join(&entry.name);
-            let group = GroupId::of_inode(entry.inode);
-            let attr = match entry.attr {
-                Some(attr) => {
-                    self.silent.remove(&group);
-                    attr
-                }
-                None if self.silent.contains_key(&group) => return Err(self.silent[&group].clone().at(path)),
-                // Removed since the page was read, unless the answer says otherwise.
-                None => match self.remote.dfs.getattr(&self.remote.caller, entry.inode).await {
-                    Ok(attr) => attr,
-                    Err(error) if is_removed(&error) => continue,
-                    Err(error) if error.kind.retryable() && self.remote.dfs.is_junction(entry.inode) => {
-                        let failure = Failure::from(error).at(format!("metadata group {group}"));
-                        self.silent.insert(group, failure.clone());
-                        return Err(failure.at(path));
-                    }
-                    Err(error) => return Err(Failure::from(error).at(path)),
-                },
-            };
-            self.enter(&path, &attr);
-            return Ok(Some(Visit { path, attr, depth }));
-        }
-    }
-
-    /// As `next`, but it reports each error, counts it in `tally`, and continues.
-    pub async fn next_reporting(&mut self, out: &Output, tally: &mut Tally) -> Result<Option<Visit>> {
-        loop {
-            match self.next().await {
-                Err(failure) => out.keep_going(tally, Err(failure))?,
-                next => return next,
-            }
-        }
-    }
-
-    /// Skips the contents of the directory that was just returned.
-    pub fn skip_below(&mut self, step: &Visit) {
-        if step.attr.kind == FileKind::Directory && self.stack.len() == step.depth + 1 {
-            self.stack.pop();
-        }
-    }
-
-    fn enter(&mut self, path: &DfsPath, attr: &Attr) {
-        if attr.kind == FileKind::Directory {
-            let listing = self.remote.list_for(self.purpose, attr.inode, true);
-            self.stack.push(Level { path: path.clone(), listing, page: Vec::new().into_iter() });
-        }
     }
 }

@@ -56,6 +56,11 @@ impl Entries {
         Ok(Some(kept))
     }
 
+    /// Whether [`Entries::next`] has returned the last page.
+    pub fn is_at_end(&self) -> bool {
+        self.after.is_none()
+    }
+
     /// The entries that the last page left out.
     pub fn left_out(&self) -> &[(Reserved, DirEntry)] {
         &self.left_out

@@ -1,16 +1,21 @@
 //! Expands globs in cluster paths. A name that exists literally is never treated as a pattern.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use dfs_client::files::reserved::Reserved;
 use dfs_proto::{Attr, ErrorKind, FileKind, Name};
+use futures::{Stream, StreamExt, stream};
 
+use super::Effect;
 use crate::context::Context;
 use crate::error::{Exit, Failure, Result};
 use crate::path::{DfsPath, parse_name};
 use crate::pattern::{Pattern, Syntax, Wildcards, split_alternatives, wildcards};
 use crate::remote::{Purpose, Remote};
 use crate::text::{plural, quote};
+use crate::walk::{Kind, Step, Steps, Walk};
 
 /// Paths that one pattern may match, at any of its levels.
 const MATCHES_MAX: usize = 250_000;
@@ -18,14 +23,46 @@ const MATCHES_MAX: usize = 250_000;
 /// Paths that alternatives with a slash may produce.
 const ALTERNATIVES_MAX: usize = 1000;
 
+/// Operands that are expanded at once. Each has a walk of its own.
+const OPERANDS_AT_ONCE: usize = 8;
+
 /// The paths that an operand stands for, sorted by name; empty if it is a pattern that matches nothing. An operand that
 /// is not a pattern is returned whether or not it exists.
 pub async fn matches(context: &Context, remote: &Remote, path: &DfsPath) -> Result<Vec<DfsPath>> {
     let warn = |failure: Failure| {
-        context.out.warning(format!("{failure}; the pattern skips this directory"));
+        warn_of_skip(context, &failure);
         Ok(())
     };
     find(remote, path, &warn).await
+}
+
+fn warn_of_skip(context: &Context, failure: &Failure) {
+    context.out.warning(format!("{failure}; the pattern skips this directory"));
+}
+
+/// The results of `expand`, or of `expand_to_change`, for several operands in order.
+pub fn expand_each<'a>(
+    context: &'a Context,
+    remote: &'a Remote,
+    paths: impl Iterator<Item = &'a DfsPath>,
+    effect: Effect,
+) -> impl Stream<Item = Result<Vec<DfsPath>>> {
+    let searches = stream::iter(paths).map(move |path| async move {
+        let skipped = RefCell::new(Vec::new());
+        let note = |failure: Failure| {
+            skipped.borrow_mut().push(failure);
+            Ok(())
+        };
+        let found = find(remote, path, &note).await;
+        (path, found, skipped.take())
+    });
+    searches.buffered(OPERANDS_AT_ONCE).map(move |(path, found, skipped)| {
+        skipped.iter().for_each(|failure| warn_of_skip(context, failure));
+        match effect {
+            Effect::Reads => require_any(path, found?),
+            Effect::Changes { .. } => require_any(path, require_unambiguous(path, found?)?),
+        }
+    })
 }
 
 /// As `expand`, for the sources of a command that deletes what they lack: the pattern may not skip a directory.
@@ -56,17 +93,29 @@ async fn find(remote: &Remote, path: &DfsPath, on_skip: OnSkip<'_>) -> Result<Ve
         found.extend(search(remote, &base, &alternative, on_skip).await.map_err(|failure| failure.at(path))?);
         check_limit(found.len()).map_err(|failure| failure.at(path))?;
     }
-    let mut paths = Vec::new();
-    for one in found {
-        let needs_directory = path.wants_directory() || path.ends_in_dots();
-        match if needs_directory { directory(remote, &one).await.map(|found| found.is_some()) } else { Ok(true) } {
-            Ok(true) => paths.push(one.ending_like(path)),
-            Ok(false) => {}
+    if !path.wants_directory() && !path.ends_in_dots() {
+        return Ok(found.into_iter().map(|one| one.ending_like(path)).collect());
+    }
+    let (mut walk, mut paths) = (directories_among(remote, found), Vec::new());
+    while let Some(next) = walk.next().await.transpose() {
+        match next {
+            Ok(one) => paths.extend(one.map(|one| one.ending_like(path))),
             Err(failure) if leaves_cluster(&failure) => on_skip(failure)?,
             Err(failure) => return Err(failure),
         }
     }
     Ok(paths)
+}
+
+/// Each path if it leads to a directory, and otherwise `None`.
+fn directories_among<'a>(
+    remote: &'a Remote,
+    paths: impl IntoIterator<Item = DfsPath, IntoIter: 'a>,
+) -> Walk<'a, Option<DfsPath>> {
+    Walk::new(paths.into_iter().map(move |path| {
+        let remote = remote.clone();
+        Step::asking(Kind::Request, move || async move { directory(&remote, &path).await.map(|it| it.map(|_| path)) })
+    }))
 }
 
 /// As `matches`, but a pattern that matches nothing is an error.
@@ -116,11 +165,10 @@ pub async fn expand_one(context: &Context, remote: &Remote, path: &DfsPath) -> R
 pub async fn destination(context: &Context, remote: &Remote, path: &DfsPath, sources: usize) -> Result<DfsPath> {
     let name = path.names().last().map_or(&[][..], Name::as_bytes);
     if name.iter().any(|byte| b"*?".contains(byte)) {
-        let mut directories = Vec::new();
-        for found in matches(context, remote, path).await? {
-            if directory(remote, &found).await?.is_some() {
-                directories.push(found);
-            }
+        let (mut walk, mut directories) =
+            (directories_among(remote, matches(context, remote, path).await?), Vec::new());
+        while let Some(found) = walk.next().await? {
+            directories.extend(found);
         }
         if let Some(found) = directories.first() {
             if sources < 2 && !name.contains(&b'*') && found.names().last() != path.names().last() {
@@ -170,43 +218,73 @@ async fn search(remote: &Remote, base: &DfsPath, pattern: &[u8], on_skip: OnSkip
     for part in pattern.split(|byte| *byte == b'/').filter(|part| !matches!(*part, b"" | b".")) {
         let name = parse_name(part)?;
         let pattern = (wildcards(part) != Wildcards::None).then(|| Pattern::new(part, Syntax::Hadoop)).transpose()?;
-        let mut below = Vec::new();
-        for parent in &level {
-            match children(remote, parent, &name, pattern.as_ref(), &mut below).await {
-                Err(failure) if failure.wire_kind() == Some(ErrorKind::AccessDenied) && parent != base => {
-                    on_skip(Failure::of(ErrorKind::AccessDenied, "permission denied").at(parent))?;
-                }
-                Err(failure) if leaves_cluster(&failure) && parent != base => on_skip(failure)?,
-                done => done?,
+        let part = Arc::new(Part { remote: remote.clone(), base: base.clone(), name, pattern });
+        let mut walk = Walk::new(std::mem::take(&mut level).into_iter().map(move |parent| {
+            let part = Arc::clone(&part);
+            Step::expanding(Kind::Listing, move || async move {
+                let children = Arc::clone(&part).children(parent.clone()).await;
+                children.unwrap_or_else(|failure| part.failed(&parent, failure))
+            })
+        }));
+        while let Some(found) = walk.next().await? {
+            match found {
+                Found::Match(path) => level.push(path),
+                Found::Skipped(failure) => on_skip(failure)?,
             }
+            check_limit(level.len())?;
         }
-        level = below;
     }
     Ok(level)
 }
 
-async fn children(
-    remote: &Remote,
-    parent: &DfsPath,
-    name: &Name,
-    pattern: Option<&Pattern>,
-    found: &mut Vec<DfsPath>,
-) -> Result {
-    let Some(attr) = directory(remote, parent).await? else { return Ok(()) };
-    if remote.lookup(attr.inode, name).await?.is_some() {
-        found.push(parent.join(name));
-    } else if let Some(pattern) = pattern {
-        // Otherwise `dfs rm -r 'DIR/*'` would also destroy the means to undo it.
-        let mut listing = remote.list_for(Purpose::Change, attr.inode, false);
-        let is_meant = |reserved: Reserved| reserved == Reserved::Trash && name.as_bytes().starts_with(b".");
-        while let Some(page) = listing.next().await? {
-            let trash = listing.left_out().iter().filter(|(reserved, _)| is_meant(*reserved)).map(|(_, entry)| entry);
-            let matching = page.iter().chain(trash).filter(|entry| pattern.matches(entry.name.as_bytes()));
-            found.extend(matching.map(|entry| parent.join(&entry.name)));
-            check_limit(found.len())?;
+/// One name of a pattern.
+struct Part {
+    remote: Remote,
+    /// The directory in which the search began.
+    base: DfsPath,
+    name: Name,
+    pattern: Option<Pattern>,
+}
+
+enum Found {
+    Match(DfsPath),
+    Skipped(Failure),
+}
+
+impl Part {
+    async fn children(self: Arc<Self>, parent: DfsPath) -> Result<Steps<Found>> {
+        let Some(attr) = directory(&self.remote, &parent).await? else { return Ok(Vec::new()) };
+        if self.remote.lookup(attr.inode, &self.name).await?.is_some() {
+            return Ok(vec![Step::ready(Ok(Found::Match(parent.join(&self.name))))]);
         }
+        if self.pattern.is_none() {
+            return Ok(Vec::new());
+        }
+        // Otherwise `dfs rm -r 'DIR/*'` would also destroy the means to undo it.
+        let listing = self.remote.list_for(Purpose::Change, attr.inode, false);
+        Ok(vec![Step::listing(listing, move |page, listing| {
+            let page = match page {
+                Ok(page) => page,
+                Err(failure) => return self.failed(&parent, failure),
+            };
+            let is_meant = |reserved: Reserved| reserved == Reserved::Trash && self.name.as_bytes().starts_with(b".");
+            let trash = listing.left_out().iter().filter(|(reserved, _)| is_meant(*reserved)).map(|(_, entry)| entry);
+            let names = page.iter().chain(trash).map(|entry| &entry.name);
+            let matching = names.filter(|name| self.pattern.as_ref().is_some_and(|it| it.matches(name.as_bytes())));
+            matching.map(|name| Step::ready(Ok(Found::Match(parent.join(name))))).collect()
+        })])
     }
-    Ok(())
+
+    fn failed(&self, parent: &DfsPath, failure: Failure) -> Steps<Found> {
+        vec![Step::ready(match failure {
+            failure if *parent == self.base => Err(failure),
+            failure if failure.wire_kind() == Some(ErrorKind::AccessDenied) => {
+                Ok(Found::Skipped(Failure::of(ErrorKind::AccessDenied, "permission denied").at(parent)))
+            }
+            failure if leaves_cluster(&failure) => Ok(Found::Skipped(failure)),
+            failure => Err(failure),
+        })]
+    }
 }
 
 async fn directory(remote: &Remote, path: &DfsPath) -> Result<Option<Attr>> {

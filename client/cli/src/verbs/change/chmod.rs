@@ -1,5 +1,7 @@
 mod mode;
 
+use std::sync::Arc;
+
 use dfs_proto::{FileKind, SetAttr};
 
 use self::mode::ModeChange;
@@ -26,12 +28,12 @@ pub struct Args {
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate(context, &mut args.paths).await?;
     operands::require_writable(&args.paths).await?;
-    let umask = users::umask();
+    let (change, umask) = (Arc::new(args.mode), users::umask());
     // A symlink's own bits mean nothing.
     let scope = Scope { recursive: args.recursive, skips_links: true, follow: true, purpose: Purpose::Change };
-    attributes::for_each(context, &args.paths, scope, async |remote, _, attr| {
-        let mode = Some(args.mode.apply(attr.mode, attr.kind == FileKind::Directory, umask));
-        attributes::set(remote, attr.inode, SetAttr { mode, ..SetAttr::default() }).await
+    attributes::change_each(context, &args.paths, scope, move |remote, attr| async move {
+        let mode = Some(change.apply(attr.mode, attr.kind == FileKind::Directory, umask));
+        attributes::set(&remote, attr.inode, SetAttr { mode, ..SetAttr::default() }).await
     })
     .await
 }

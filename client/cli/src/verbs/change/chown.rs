@@ -28,8 +28,8 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::require_writable(&args.paths).await?;
     let (uid, gid) = parse_owner(&args.owner)?;
     let scope = Scope { recursive: args.recursive, skips_links: false, follow: true, purpose: Purpose::Change };
-    attributes::for_each(context, &args.paths, scope, async |remote, _, attr| {
-        attributes::set(remote, attr.inode, SetAttr { uid, gid, ..SetAttr::default() }).await
+    attributes::change_each(context, &args.paths, scope, move |remote, attr| async move {
+        attributes::set(&remote, attr.inode, SetAttr { uid, gid, ..SetAttr::default() }).await
     })
     .await
 }

@@ -3,6 +3,7 @@ use crate::error::{Failure, Result};
 use crate::operands::{self, Effect};
 use crate::path::DfsPath;
 use crate::remote::Remote;
+use crate::walk::Kind;
 
 /// Remove empty directories
 #[derive(clap::Args, Debug)]
@@ -16,11 +17,12 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate(context, &mut args.paths).await?;
     operands::require_writable_entries(&args.paths).await?;
     let effect = Effect::Changes { follow: false, is_tree: false };
-    operands::for_each(context, &args.paths, effect, async |remote, path, _| remove(remote, path).await).await
+    // A removal can depend on any earlier one, because symbolic links can hide that one path lies in another.
+    operands::for_each(context, &args.paths, (effect, Kind::InTurn), remove, async |_, ()| Ok(())).await
 }
 
-async fn remove(remote: &Remote, path: &DfsPath) -> Result {
+async fn remove(remote: Remote, path: DfsPath) -> Result {
     path.require_entry("remove")?;
-    let (parent, name) = remote.place(path).await?;
+    let (parent, name) = remote.place(&path).await?;
     remote.dfs.rmdir(&remote.caller, parent, &name).await.map_err(|error| Failure::from(error).at(path))
 }

@@ -1,4 +1,5 @@
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use dfs_proto::{ErrorKind, FileKind};
 
@@ -78,13 +79,14 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate(context, &mut args.paths).await?;
     operands::require_writable(&args.paths).await?;
     let scope = Scope { recursive: args.recursive, skips_links: true, follow: true, purpose: Purpose::Change };
-    attributes::for_each(context, &args.paths, scope, async |remote, _, attr| {
+    let change = Arc::new(change);
+    attributes::change_each(context, &args.paths, scope, move |remote, attr| async move {
         let is_directory = attr.kind == FileKind::Directory;
-        if sets_default && !is_directory && !args.recursive {
+        if sets_default && !is_directory && !scope.recursive {
             return Err(Failure::of(ErrorKind::NotADirectory, "only a directory can have a default ACL"));
         }
-        let old = Acls::load(remote, attr).await?;
-        old.changed(&change, is_directory)?.store(remote, attr, &old).await
+        let old = Acls::load(&remote, &attr).await?;
+        old.changed(&change, is_directory)?.store(&remote, &attr, &old).await
     })
     .await
 }

@@ -54,10 +54,11 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::require_writable(followed).await?;
     operands::require_writable_entries(entries).await?;
     let scope = Scope { recursive: false, skips_links: false, follow: !args.no_dereference, purpose: Purpose::Change };
-    attributes::for_each(context, &args.paths, scope, async |remote, _, attr| {
-        let done = match args.remove {
-            Some(_) => remote.dfs.remove_xattr(&remote.caller, attr.inode, &name).await,
-            None => remote.dfs.set_xattr(&remote.caller, attr.inode, &name, value.clone(), XattrMode::Set).await,
+    let removes = args.remove.is_some();
+    attributes::change_each(context, &args.paths, scope, move |remote, attr| async move {
+        let done = match removes {
+            true => remote.dfs.remove_xattr(&remote.caller, attr.inode, &name).await,
+            false => remote.dfs.set_xattr(&remote.caller, attr.inode, &name, value, XattrMode::Set).await,
         };
         done.map(drop).map_err(Failure::from)
     })

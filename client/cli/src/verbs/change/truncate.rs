@@ -1,10 +1,11 @@
 use dfs_proto::{ErrorKind, FileKind, SetAttr};
 
+use crate::attributes::{self, Scope};
 use crate::context::Context;
 use crate::error::{Failure, Result};
-use crate::operands::{self, Effect};
+use crate::operands;
 use crate::path::DfsPath;
-use crate::remote::Remote;
+use crate::remote::Purpose;
 use crate::units::parse_size;
 
 /// Shrink or extend files to a given size; an extended range reads as zeros
@@ -21,16 +22,14 @@ pub struct Args {
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate(context, &mut args.paths).await?;
     operands::require_writable(&args.paths).await?;
-    let effect = Effect::Changes { follow: true, is_tree: false };
-    operands::for_each(context, &args.paths, effect, async |remote, path, _| truncate(&args, remote, path).await).await
-}
-
-async fn truncate(args: &Args, remote: &Remote, path: &DfsPath) -> Result {
-    let attr = remote.stat(path).await?;
-    if attr.kind != FileKind::File {
-        return Err(Failure::of(ErrorKind::InvalidArgument, "not a regular file").at(path));
-    }
-    let size = SetAttr { size_bytes: Some(args.size), ..SetAttr::default() };
-    let set = remote.dfs.setattr(&remote.caller, attr.inode, size, None).await;
-    set.map(|_| ()).map_err(|error| Failure::from(error).at(path))
+    let scope = Scope { recursive: false, skips_links: false, follow: true, purpose: Purpose::Change };
+    let size_bytes = Some(args.size);
+    attributes::change_each(context, &args.paths, scope, move |remote, attr| async move {
+        if attr.kind != FileKind::File {
+            return Err(Failure::of(ErrorKind::InvalidArgument, "not a regular file"));
+        }
+        remote.dfs.setattr(&remote.caller, attr.inode, SetAttr { size_bytes, ..SetAttr::default() }, None).await?;
+        Ok(())
+    })
+    .await
 }

@@ -11,6 +11,7 @@ use crate::error::{Result, Tally};
 use crate::operands::{self, Effect};
 use crate::path::DfsPath;
 use crate::remote::{Purpose, Remote};
+use crate::walk::{Kind, Step, Tree, Walk};
 
 /// Set the replication factor of files
 #[derive(clap::Args, Debug)]
@@ -36,16 +37,14 @@ const SCOPE: Scope = Scope { recursive: true, skips_links: true, follow: true, p
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate(context, &mut args.paths).await?;
     operands::require_writable(&args.paths).await?;
-    let change = async |remote: &Remote, _: &DfsPath, attr: &Attr| {
-        let set = SetAttr { replication: Some(args.copies), ..SetAttr::default() };
-        if attr.kind == FileKind::File { attributes::set(remote, attr.inode, set).await } else { Ok(()) }
+    let replication = Some(args.copies);
+    let change = move |remote: Remote, attr: Attr| async move {
+        let set = SetAttr { replication, ..SetAttr::default() };
+        if attr.kind == FileKind::File { attributes::set(&remote, attr.inode, set).await } else { Ok(()) }
     };
     context
         .with_remote(async |remote| {
-            operands::for_each_in(context, remote, &args.paths, SCOPE.effect(), async |remote, path, tally| {
-                SCOPE.walk(context, remote, path, tally, &change).await
-            })
-            .await?;
+            SCOPE.walk(context, remote, &args.paths, change, |_, ()| Ok(())).await?;
             warn_of_erasure_coding(context, &args, remote).await;
             if args.wait { wait(context, &args, remote).await } else { Ok(()) }
         })
@@ -75,16 +74,22 @@ async fn warn_of_erasure_coding(context: &Context, args: &Args, remote: &Remote)
 
 async fn wait(context: &Context, args: &Args, remote: &Remote) -> Result {
     let mut tally = Tally::default();
-    for path in &operands::expand_all(context, remote, &args.paths, SCOPE.effect(), &mut tally).await? {
-        let mut walk = remote.walk(path, true, remote.counting().await?).await?;
-        while let Some(visit) = walk.next().await? {
-            if visit.attr.kind != FileKind::File {
-                continue;
-            }
-            let done = wait_for_file(remote, visit.attr.inode).await;
-            context.out.keep_going(&mut tally, done.map_err(|failure| failure.at(&visit.path)))?;
-            context.out.detail(format!("{}: {}", visit.path, crate::text::plural(args.copies, "replica")));
+    let paths = operands::expand_all(context, remote, &args.paths, SCOPE.effect(), &mut tally).await?;
+    let shared = remote.clone();
+    let tree = Tree::new(remote, remote.counting().await?, move |visit, below| {
+        if visit.attr.kind != FileKind::File {
+            return below;
         }
+        let remote = shared.clone();
+        vec![Step::asking(Kind::reading(visit.attr.size_bytes), move || async move {
+            let done = wait_for_file(&remote, visit.attr.inode).await;
+            Ok((visit.path, done))
+        })]
+    });
+    let mut walk = Walk::new(paths.into_iter().map(|path| tree.start(path, true)));
+    while let Some((path, done)) = walk.next().await? {
+        context.out.keep_going(&mut tally, done.map_err(|failure| failure.at(&path)))?;
+        context.out.detail(format!("{path}: {}", crate::text::plural(args.copies, "replica")));
     }
     tally.end()
 }

@@ -5,12 +5,13 @@ use serde_json::json;
 use std::collections::HashSet;
 
 use crate::context::Context;
-use crate::error::{Result, Tally};
+use crate::error::Result;
 use crate::operands::{self, Effect};
 use crate::output::put_bytes;
 use crate::path::DfsPath;
 use crate::remote::Remote;
 use crate::units;
+use crate::walk::{Kind, Step, Tree, Visit};
 
 /// Show the space that directories use, before and after replication or erasure coding
 #[derive(clap::Args, Debug)]
@@ -42,48 +43,88 @@ struct Sum {
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate_to_read(context, &mut args.paths).await?;
-    operands::for_each(context, &args.paths, Effect::Reads, async |remote, path, tally| {
-        sum_operand(context, &args, remote, path, tally).await
-    })
-    .await
+    context.with_remote(async |remote| sum_operands(context, &args, remote).await).await
 }
 
-async fn sum_operand(context: &Context, args: &Args, remote: &Remote, path: &DfsPath, tally: &mut Tally) -> Result {
-    if args.summarize
-        && let Some(sum) = recorded(remote, path).await?
-    {
-        return print(context, args, path, sum);
-    }
-    // Without -s there is a line for each directory directly below the operand (and each file there).
-    let mut total = Sum::default();
-    let mut part: Option<(DfsPath, Sum)> = None;
-    let mut seen = HashSet::new();
-    let mut coded = Coded::new(remote).await;
-    let mut walk = remote.walk(path, false, remote.counting().await?).await?;
-    while let Some(visit) = walk.next_reporting(&context.out, tally).await? {
-        if coded.files.len() == STORED_FILES_MAX || (visit.depth == 1 && !args.summarize) {
-            coded.correct(remote, &mut total, &mut part).await?;
+enum Found {
+    /// An operand whose total needs no walk.
+    Recorded(DfsPath, Sum),
+    Inode(Visit),
+    /// The end of an operand's tree.
+    End(DfsPath),
+}
+
+async fn sum_operands(context: &Context, args: &Args, remote: &Remote) -> Result {
+    let tree = Tree::new(remote, remote.counting().await?, |visit, mut below| {
+        below.extend((visit.depth == 0).then(|| Step::ready(Ok(Found::End(visit.path.clone())))));
+        Step::ready(Ok(Found::Inode(visit))).then(below)
+    });
+    let start = |path: DfsPath| {
+        let (remote, walk) = (remote.clone(), tree.start(path.clone(), false));
+        if !args.summarize {
+            return walk;
         }
-        if visit.depth == 1 && !args.summarize {
-            if let Some((path, sum)) = part.take() {
-                print(context, args, &path, sum)?;
+        Step::expanding(Kind::Request, move || async move {
+            let sum = recorded(&remote, &path).await.transpose();
+            vec![sum.map_or(walk, |sum| Step::ready(sum.map(|sum| Found::Recorded(path, sum))))]
+        })
+    };
+    // `sums` is `None` between operands, and for the rest of an operand after a failure.
+    let (mut sums, mut may_be_coded) = (None::<Sums>, None::<bool>);
+    let show = async |found: Found| match found {
+        Found::Recorded(path, sum) => print(context, args, &path, sum),
+        Found::Inode(visit) => {
+            if visit.depth == 0 {
+                if may_be_coded.is_none() {
+                    may_be_coded = Some(Coded::is_possible(remote).await);
+                }
+                let coded = Coded { is_possible: may_be_coded == Some(true), files: Vec::new() };
+                sums = Some(Sums { total: Sum::default(), part: None, seen: HashSet::new(), coded });
             }
-            part = Some((visit.path.clone(), Sum::default()));
+            let Some(current) = &mut sums else { return Ok(()) };
+            let added = current.add(context, args, remote, &visit).await;
+            added.inspect_err(|_| sums = None)
         }
-        if !first_name(&visit.attr, &mut seen) {
-            continue;
+        Found::End(path) => {
+            let Some(mut sums) = sums.take() else { return Ok(()) };
+            sums.end_part(context, args, remote).await?;
+            print(context, args, &path, sums.total)
         }
-        total.add(&visit.attr);
-        coded.note(&visit.attr);
-        if let Some((_, sum)) = &mut part {
-            sum.add(&visit.attr);
+    };
+    operands::for_each_in(context, remote, &args.paths, Effect::Reads, start, show).await
+}
+
+/// The state of the walk over one operand.
+struct Sums {
+    total: Sum,
+    /// Without -s there is a line for each entry directly below the operand.
+    part: Option<(DfsPath, Sum)>,
+    seen: HashSet<InodeId>,
+    coded: Coded,
+}
+
+impl Sums {
+    async fn add(&mut self, context: &Context, args: &Args, remote: &Remote, visit: &Visit) -> Result {
+        if visit.depth == 1 && !args.summarize {
+            self.end_part(context, args, remote).await?;
+            self.part = Some((visit.path.clone(), Sum::default()));
+        } else if self.coded.files.len() == STORED_FILES_MAX {
+            self.coded.correct(remote, &mut self.total, &mut self.part).await?;
         }
+        if first_name(&visit.attr, &mut self.seen) {
+            self.total.add(&visit.attr);
+            self.coded.note(&visit.attr);
+            if let Some((_, sum)) = &mut self.part {
+                sum.add(&visit.attr);
+            }
+        }
+        Ok(())
     }
-    coded.correct(remote, &mut total, &mut part).await?;
-    if let Some((path, sum)) = part {
-        print(context, args, &path, sum)?;
+
+    async fn end_part(&mut self, context: &Context, args: &Args, remote: &Remote) -> Result {
+        self.coded.correct(remote, &mut self.total, &mut self.part).await?;
+        self.part.take().map_or(Ok(()), |(path, sum)| print(context, args, &path, sum))
     }
-    print(context, args, path, total)
 }
 
 /// The files that were summed as replicated and may be erasure-coded, with their replication.
@@ -93,12 +134,11 @@ struct Coded {
 }
 
 impl Coded {
-    async fn new(remote: &Remote) -> Coded {
+    async fn is_possible(remote: &Remote) -> bool {
         let has_stripes = remote.dfs.admin().stripe_status().await.is_ok_and(|status| status.counts.coded > 0);
         let has_stripes = has_stripes || crate::groups::further(&remote.dfs).await.is_ok_and(|all| !all.is_empty());
         // A restricted key may not ask about any file.
-        let is_possible = has_stripes && remote.dfs.admin().coded_shares(&[InodeId::ROOT]).await.is_ok();
-        Coded { is_possible, files: Vec::new() }
+        has_stripes && remote.dfs.admin().coded_shares(&[InodeId::ROOT]).await.is_ok()
     }
 
     fn note(&mut self, attr: &Attr) {
@@ -153,7 +193,7 @@ fn is_coded(policy: &Policy) -> bool {
 
 /// False for a restricted key, which can learn nothing about stripes.
 async fn has_coded_subtree(remote: &Remote, directory: InodeId) -> bool {
-    if !Coded::new(remote).await.is_possible {
+    if !Coded::is_possible(remote).await {
         return false;
     }
     let all = remote.dfs.admin().quota_domains().await.unwrap_or_default();

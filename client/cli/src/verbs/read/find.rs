@@ -6,11 +6,12 @@ use dfs_proto::FileKind;
 
 use self::criteria::{Comparison, parse_days, parse_size, whole_days};
 use crate::context::Context;
-use crate::error::{Failure, Result, Tally};
+use crate::error::{Failure, Result};
 use crate::operands::{self, Effect};
 use crate::path::DfsPath;
 use crate::pattern::{Pattern, Syntax};
-use crate::remote::{Purpose, Remote, Visit};
+use crate::remote::Purpose;
+use crate::walk::{Step, Tree, Visit};
 
 /// Find files by name, type, size and age
 #[derive(clap::Args, Debug)]
@@ -55,31 +56,20 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     for (pattern, syntax) in [(&args.name, Syntax::Name), (&args.iname, Syntax::CaselessName)] {
         patterns.extend(pattern.as_ref().map(|pattern| Pattern::new(pattern.as_encoded_bytes(), syntax)).transpose()?);
     }
-    operands::for_each(context, &args.paths, Effect::Reads, async |remote, path, tally| {
-        search(context, &args, &patterns, remote, path, tally).await
-    })
-    .await
-}
-
-async fn search(
-    context: &Context,
-    args: &Args,
-    patterns: &[Pattern],
-    remote: &Remote,
-    path: &DfsPath,
-    tally: &mut Tally,
-) -> Result {
-    let now_s = jiff::Timestamp::now().as_second();
-    let mut walk = remote.walk(path, false, Purpose::Show).await?;
-    while let Some(visit) = walk.next_reporting(&context.out, tally).await? {
-        if args.maxdepth.is_some_and(|deepest| visit.depth >= deepest) {
-            walk.skip_below(&visit);
-        }
-        if matches(args, patterns, &visit, now_s) {
-            print(context, args, &visit)?;
-        }
-    }
-    Ok(())
+    let (deepest, now_s) = (args.maxdepth.unwrap_or(usize::MAX), jiff::Timestamp::now().as_second());
+    context
+        .with_remote(async |remote| {
+            let tree = Tree::new(remote, Purpose::Show, move |visit, below| {
+                let below = if visit.depth < deepest { below } else { Vec::new() };
+                Step::ready(Ok(visit)).then(below)
+            });
+            let show = async |visit: Visit| {
+                if matches(&args, &patterns, &visit, now_s) { print(context, &args, &visit) } else { Ok(()) }
+            };
+            operands::for_each_in(context, remote, &args.paths, Effect::Reads, |path| tree.start(path, false), show)
+                .await
+        })
+        .await
 }
 
 fn matches(args: &Args, patterns: &[Pattern], visit: &Visit, now_s: i64) -> bool {

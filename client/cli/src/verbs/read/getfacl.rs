@@ -8,7 +8,7 @@ use crate::context::Context;
 use crate::error::Result;
 use crate::output::put_bytes;
 use crate::path::DfsPath;
-use crate::remote::Purpose;
+use crate::remote::{Purpose, Remote};
 use crate::{operands, users};
 
 /// Print access control lists, as getfacl does
@@ -49,8 +49,9 @@ pub struct Args {
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate_to_read(context, &mut args.paths).await?;
     let scope = Scope { recursive: args.recursive, skips_links: true, follow: true, purpose: Purpose::Show };
-    attributes::for_each(context, &args.paths, scope, async |remote, path, attr| {
-        print(context, &args, path, attr, Acls::load(remote, attr).await?)
+    let load = |remote: Remote, attr: Attr| async move { Acls::load(&remote, &attr).await };
+    attributes::for_each(context, &args.paths, scope, load, |visit, acls| {
+        print(context, &args, &visit.path, &visit.attr, acls)
     })
     .await
 }

@@ -1,4 +1,5 @@
 use std::ffi::OsString;
+use std::sync::Arc;
 
 use dfs_proto::{Attr, ErrorKind, XattrName};
 use serde_json::json;
@@ -50,10 +51,11 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate_to_read(context, &mut args.paths).await?;
     let follow = !args.no_dereference;
     let scope = Scope { recursive: args.recursive, skips_links: follow, follow, purpose: Purpose::Show };
-    attributes::for_each(context, &args.paths, scope, async |remote, path, attr| {
-        print(context, &args, path, &load(&args, remote, attr, name.as_ref()).await?)
-    })
-    .await
+    let args = Arc::new(args);
+    let shared = Arc::clone(&args);
+    let ask = move |remote: Remote, attr: Attr| async move { load(&shared, &remote, &attr, name.as_ref()).await };
+    attributes::for_each(context, &args.paths, scope, ask, |visit, found| print(context, &args, &visit.path, &found))
+        .await
 }
 
 /// Names, with their values if those are to be printed.

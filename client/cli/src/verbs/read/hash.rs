@@ -1,18 +1,17 @@
 use std::ffi::OsString;
+use std::pin::pin;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use dfs_proto::InodeId;
-use futures::{StreamExt, stream};
+use futures::StreamExt;
 use serde_json::json;
 
 use crate::context::Context;
 use crate::error::{Failure, Result, Tally};
-use crate::operands;
+use crate::operands::{self, Effect};
 use crate::path::DfsPath;
 use crate::remote::Remote;
-
-/// Files that are hashed at the same time.
-pub const CONCURRENCY: usize = 8;
+use crate::walk::{Kind, Step, Walk};
 
 /// Print the BLAKE3 hash of files, as b3sum does
 ///
@@ -56,26 +55,33 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
     context
         .with_remote(async |remote| {
             let (mut tally, mut files) = (Tally::default(), Vec::new());
+            let typed = args.paths.iter().map(|operand| &operand.path);
+            let mut expanded = pin!(operands::expand_each(context, remote, typed, Effect::Reads));
             for operand in &args.paths {
-                let paths = operands::expand(context, remote, &operand.path).await;
+                let Some(paths) = expanded.next().await else { break };
                 let added = paths.map(|paths| files.extend(paths.into_iter().map(|path| operand.matched(path))));
                 context.out.keep_going(&mut tally, added)?;
             }
-            let verify = args.verify;
-            let hashes = files.iter().map(|file| async move { (file, hash(remote, &file.path, verify).await) });
-            let mut hashes = stream::iter(hashes).buffered(CONCURRENCY);
-            while let Some((file, hash)) = hashes.next().await {
-                let printed = hash.and_then(|hash| print(context, &file.name, hash));
-                context.out.keep_going(&mut tally, printed)?;
+            let mut walk = Walk::new(files.into_iter().map(|file| hash(remote.clone(), file, args.verify)));
+            while let Some((name, hash)) = walk.next_reporting(&context.out, &mut tally).await? {
+                context.out.keep_going(&mut tally, print(context, &name, hash))?;
             }
             tally.end()
         })
         .await
 }
 
-async fn hash(remote: &Remote, path: &DfsPath, verify: bool) -> Result<blake3::Hash> {
-    let inode = remote.stat(path).await?.inode;
-    hash_inode(remote, inode, verify).await.map_err(|failure| failure.at(path))
+fn hash(remote: Remote, Operand { path, name }: Operand, verify: bool) -> Step<(String, blake3::Hash)> {
+    Step::expanding(Kind::Request, move || async move {
+        let found = remote.stat(&path).await;
+        vec![match found {
+            Err(failure) => Step::ready(Err(failure)),
+            Ok(attr) => Step::asking(Kind::reading(attr.size_bytes), move || async move {
+                let hash = hash_inode(&remote, attr.inode, verify).await;
+                hash.map(|hash| (name, hash)).map_err(|failure| failure.at(path))
+            }),
+        }]
+    })
 }
 
 pub async fn hash_inode(remote: &Remote, inode: InodeId, verify: bool) -> Result<blake3::Hash> {

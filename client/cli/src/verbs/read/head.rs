@@ -1,11 +1,13 @@
+use bytes::Bytes;
 use futures::StreamExt;
+use futures::stream::BoxStream;
 
+use super::cat;
 use crate::context::Context;
 use crate::error::Result;
-use crate::operands::{self, Effect};
+use crate::operands;
 use crate::path::DfsPath;
-use crate::remote::Remote;
-use crate::transfer::{READ_BYTES, read_ahead};
+use crate::transfer::READ_BYTES;
 use crate::units::parse_size;
 
 /// Print the first lines or bytes of files
@@ -27,20 +29,19 @@ const LINES_READ_BYTES: u64 = 64 << 10;
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate_to_read(context, &mut args.paths).await?;
-    operands::for_each(context, &args.paths, Effect::Reads, async |remote, path, _| {
-        print(context, &args, remote, path).await.map_err(|failure| failure.at(path))
-    })
-    .await
+    if let Some(bytes) = args.bytes {
+        return cat::for_each(context, &args.paths, bytes, READ_BYTES, async |pieces| {
+            cat::print(context, pieces).await
+        })
+        .await;
+    }
+    let step = if args.lines > 1000 { READ_BYTES } else { LINES_READ_BYTES };
+    let limit = if args.lines == 0 { 0 } else { u64::MAX };
+    cat::for_each(context, &args.paths, limit, step, async |pieces| print_lines(context, pieces, args.lines).await)
+        .await
 }
 
-async fn print(context: &Context, args: &Args, remote: &Remote, path: &DfsPath) -> Result {
-    let (file, size) = super::cat::open(remote, path).await?;
-    if let Some(bytes) = args.bytes {
-        return super::cat::print_range(context, &file, 0, size.min(bytes)).await;
-    }
-    let mut left = args.lines;
-    let step = if left > 1000 { READ_BYTES } else { LINES_READ_BYTES };
-    let mut pieces = read_ahead(&file, 0, size, step);
+async fn print_lines(context: &Context, mut pieces: BoxStream<'static, Result<Bytes>>, mut left: u64) -> Result {
     while left > 0 {
         let Some(piece) = pieces.next().await else { break };
         let piece = piece?;

@@ -8,11 +8,12 @@ use dfs_proto::limits::SHARD_PAGE_MAX;
 use dfs_proto::msg::admin::{ChunkInfo, FileInfo, Liveness, Status};
 use dfs_proto::msg::data::{Manage, ManageReply, ReplicaState};
 use dfs_proto::msg::meta::ReplicaAt;
-use dfs_proto::{ChunkId, ErrorKind, FileKind, NodeId, Timestamp};
+use dfs_proto::{Attr, ChunkId, ErrorKind, FileKind, NodeId, Timestamp};
 use serde_json::{Value, json};
 
 use crate::cluster_status::liveness_name;
 use crate::units::ago_s;
+use crate::walk::Kind;
 
 pub use self::stripes::Stripes;
 use crate::context::Context;
@@ -37,13 +38,22 @@ pub struct Args {
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate_to_read(context, &mut args.paths).await?;
     let names = NodeNames::new(&context.config()?);
-    operands::for_each(context, &args.paths, Effect::Reads, async |remote, path, _| {
-        print_file(context, remote, &names, path).await.map_err(|failure| failure.at(path))
+    let ask = |remote: Remote, path: DfsPath| async move { load(&remote, &path).await.map_err(|it| it.at(&path)) };
+    operands::for_each(context, &args.paths, (Effect::Reads, Kind::Heavy), ask, async |path, facts| {
+        print_file(context, &names, path, facts).map_err(|failure| failure.at(path))
     })
     .await
 }
 
-async fn print_file(context: &Context, remote: &Remote, names: &NodeNames, path: &DfsPath) -> Result {
+struct Facts {
+    attr: Attr,
+    info: FileInfo,
+    verified: Verified,
+    stripes: Stripes,
+    reasons: Reasons,
+}
+
+async fn load(remote: &Remote, path: &DfsPath) -> Result<Facts> {
     let attr = remote.find(path).await?;
     let attr = attr.ok_or_else(|| Failure::of(ErrorKind::NotFound, "no such file or directory"))?;
     if attr.kind != FileKind::File {
@@ -54,6 +64,11 @@ async fn print_file(context: &Context, remote: &Remote, names: &NodeNames, path:
     let verified = Verified::ask(&remote.dfs, &status, &info).await;
     let stripes = Stripes::ask(&remote.dfs, attr.inode, &info).await?;
     let reasons = Reasons::ask(&remote.dfs, &info, stripes.coded_members()).await;
+    Ok(Facts { attr, info, verified, stripes, reasons })
+}
+
+fn print_file(context: &Context, names: &NodeNames, path: &DfsPath, facts: Facts) -> Result {
+    let Facts { attr, info, verified, stripes, reasons } = facts;
     if context.out.json {
         let mut object = object(&info, &verified, names);
         stripes.add_to(&mut object, names);

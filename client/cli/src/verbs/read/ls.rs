@@ -1,6 +1,9 @@
 use std::cmp::Reverse;
+use std::sync::Arc;
 
-use dfs_proto::{Attr, FileKind};
+use dfs_client::files::entries::Entries;
+use dfs_proto::{Attr, FileKind, InodeId};
+use futures::future::try_join_all;
 use serde_json::Value;
 
 use crate::context::Context;
@@ -12,6 +15,7 @@ use crate::path::DfsPath;
 use crate::remote::{Purpose, Remote};
 use crate::units;
 use crate::users;
+use crate::walk::{Kind, Step, Steps};
 
 /// List directories and files
 #[derive(clap::Args, Debug)]
@@ -60,19 +64,63 @@ struct Shown {
     target: Option<Vec<u8>>,
 }
 
+enum Found {
+    /// An operand that is shown itself.
+    Operand(Shown),
+    /// The start of a directory's entries.
+    Directory {
+        path: DfsPath,
+        is_operand: bool,
+    },
+    Entry(Shown),
+    /// The end of a directory that was listed without a failure.
+    End,
+}
+
+/// The symbolic links of one directory that are read at once.
+const LINKS_AT_ONCE: usize = 32;
+
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate_to_read(context, &mut args.paths).await?;
+    // Entries come in the directory's own order. Unless they must be sorted or aligned, print them as they arrive,
+    // because a directory may have millions.
+    let streams = !context.out.stdout_is_terminal && !args.by_time && !args.by_size && !args.reverse;
+    let args = Arc::new(args);
     context
         .with_remote(async |remote| {
             let mut tally = Tally::default();
             let paths = operands::expand_all(context, remote, &args.paths, Effect::Reads, &mut tally).await?;
             let heading = paths.len().max(args.paths.len()) > 1 || args.recursive;
             // Consecutive operands that are shown themselves are aligned and sorted together.
-            let mut files = Vec::new();
-            for path in &paths {
-                let done = list_operand(context, &args, remote, path, heading, &mut files).await;
-                context.out.keep_going(&mut tally, done)?;
-            }
+            let (mut files, mut gathered) = (Vec::<Shown>::new(), Vec::<Shown>::new());
+            let show = async |found: Found| -> Result {
+                match found {
+                    Found::Operand(file) => files.push(file),
+                    Found::Directory { path, is_operand } => {
+                        gathered.clear();
+                        print_operands(context, &args, &mut files)?;
+                        if heading && !context.out.json {
+                            let gap = if is_operand { "" } else { "\n" };
+                            context.out.line([gap.as_bytes(), &context.out.name(&path.to_bytes()), b":"].concat())?;
+                        }
+                    }
+                    Found::Entry(entry) if streams => print(context, &args, &[entry])?,
+                    Found::Entry(entry) => gathered.push(entry),
+                    Found::End => {
+                        sort(&mut gathered, &args);
+                        print(context, &args, &gathered)?;
+                    }
+                }
+                Ok(())
+            };
+            let lister = Arc::new(Lister { remote: remote.clone(), args: Arc::clone(&args), streams });
+            let start = |path: DfsPath| {
+                let lister = Arc::clone(&lister);
+                Step::expanding(Kind::Request, move || async move {
+                    lister.operand(path).await.unwrap_or_else(|failure| vec![Step::ready(Err(failure))])
+                })
+            };
+            operands::for_each_of(context, &paths, Effect::Reads, &mut tally, start, show).await?;
             print_operands(context, &args, &mut files)?;
             tally.end()
         })
@@ -86,81 +134,88 @@ fn print_operands(context: &Context, args: &Args, files: &mut Vec<Shown>) -> Res
     print(context, args, &std::mem::take(files))
 }
 
-async fn list_operand(
-    context: &Context,
-    args: &Args,
-    remote: &Remote,
-    path: &DfsPath,
-    heading: bool,
-    files: &mut Vec<Shown>,
-) -> Result {
-    let attr = remote.lstat(path).await?;
-    // `ls LINK` lists the directory that the link leads to, and `ls -l LINK` shows the link.
-    let attr =
-        if attr.kind == FileKind::Symlink && !args.long { remote.find(path).await?.unwrap_or(attr) } else { attr };
-    if attr.kind != FileKind::Directory || args.directory {
-        let target = target(remote, &attr, args).await?;
-        files.push(Shown { name: path.to_bytes(), path: path.clone(), target, attr });
-        return Ok(());
-    }
-    print_operands(context, args, files)?;
-    // Use a stack instead of recursion, because the user's tree can have any depth.
-    let mut left = vec![(path.clone(), attr)];
-    let mut tally = Tally::default();
-    let mut first = true;
-    while let Some((path, attr)) = left.pop() {
-        if heading && !context.out.json {
-            let gap = if first { "" } else { "\n" };
-            context.out.line([gap.as_bytes(), &context.out.name(&path.to_bytes()), b":"].concat())?;
-        }
-        first = false;
-        let mut below = Vec::new();
-        let done = list_directory(context, args, remote, &path, &attr, &mut below, &mut tally).await;
-        context.out.keep_going(&mut tally, done.map_err(|failure| failure.at(&path)))?;
-        below.reverse();
-        left.append(&mut below);
-    }
-    tally.end()
+struct Lister {
+    remote: Remote,
+    args: Arc<Args>,
+    streams: bool,
 }
 
-async fn list_directory(
-    context: &Context,
-    args: &Args,
-    remote: &Remote,
-    path: &DfsPath,
-    directory: &Attr,
-    below: &mut Vec<(DfsPath, Attr)>,
-    tally: &mut Tally,
-) -> Result {
-    // Entries come in the directory's own order. Unless they must be sorted or aligned, print them as they arrive,
-    // because a directory may have millions.
-    let streams = !context.out.stdout_is_terminal && !args.by_time && !args.by_size && !args.reverse;
-    let mut gathered = Vec::new();
-    let mut listing = remote.list_for(Purpose::Show, directory.inode, true);
-    while let Some(page) = listing.next().await? {
-        for entry in page {
-            if !args.all && entry.name.as_bytes().starts_with(b".") {
+/// A directory that is being listed.
+struct Directory {
+    path: DfsPath,
+    inode: InodeId,
+    entries: Entries,
+    /// The subdirectories so far, which are listed after the last entry.
+    below: Vec<(DfsPath, InodeId)>,
+}
+
+impl Lister {
+    async fn operand(self: Arc<Self>, path: DfsPath) -> Result<Steps<Found>> {
+        let mut attr = self.remote.lstat(&path).await?;
+        // `ls LINK` lists the directory that the link leads to, and `ls -l LINK` shows the link.
+        if attr.kind == FileKind::Symlink && !self.args.long {
+            attr = self.remote.find(&path).await?.unwrap_or(attr);
+        }
+        if attr.kind == FileKind::Directory && !self.args.directory {
+            return Ok(vec![self.directory(path, attr.inode, true)]);
+        }
+        let target = target(&self.remote, &attr, &self.args).await?;
+        Ok(vec![Step::ready(Ok(Found::Operand(Shown { name: path.to_bytes(), path, target, attr })))])
+    }
+
+    fn directory(self: Arc<Self>, path: DfsPath, inode: InodeId, is_operand: bool) -> Step<Found> {
+        Step::expanding(Kind::Listing, move || async move {
+            let heading = Step::ready(Ok(Found::Directory { path: path.clone(), is_operand }));
+            let entries = self.remote.list_for(Purpose::Show, inode, true);
+            heading.then(self.page(Directory { path, inode, entries, below: Vec::new() }).await)
+        })
+    }
+
+    fn next_page(self: Arc<Self>, directory: Directory) -> Step<Found> {
+        Step::expanding(Kind::Listing, move || self.page(directory))
+    }
+
+    /// The steps for the next page, and for everything after it.
+    async fn page(self: Arc<Self>, mut directory: Directory) -> Steps<Found> {
+        let mut steps = Vec::new();
+        match self.read_page(&mut directory, &mut steps).await {
+            Ok(()) if !directory.entries.is_at_end() => {
+                steps.push(self.next_page(directory));
+                return steps;
+            }
+            Ok(()) => steps.push(Step::ready(Ok(Found::End))),
+            Err(failure) => steps.push(Step::ready(Err(failure.at(&directory.path)))),
+        }
+        if !self.streams {
+            directory.below.sort_by(|a, b| a.0.cmp(&b.0));
+        }
+        steps.extend(directory.below.into_iter().map(|(path, inode)| Arc::clone(&self).directory(path, inode, false)));
+        steps
+    }
+
+    async fn read_page(&self, directory: &mut Directory, steps: &mut Steps<Found>) -> Result {
+        let (mut shown, page) = (Vec::new(), directory.entries.next().await?);
+        for entry in page.unwrap_or_default() {
+            if !self.args.all && entry.name.as_bytes().starts_with(b".") {
                 continue;
             }
-            let path = path.join(&entry.name);
-            let attr = attr_or_report(context, remote, (directory.inode, &entry), &path, tally).await?;
+            let path = directory.path.join(&entry.name);
+            let attr = attr_or_report(&self.remote, (directory.inode, &entry), &path, steps).await?;
             let Some(attr) = attr else { continue };
-            if args.recursive && attr.kind == FileKind::Directory {
-                below.push((path.clone(), attr.clone()));
+            if self.args.recursive && attr.kind == FileKind::Directory {
+                directory.below.push((path.clone(), attr.inode));
             }
-            let target = target(remote, &attr, args).await?;
-            gathered.push(Shown { name: entry.name.as_bytes().to_vec(), path, attr, target });
+            shown.push(Shown { name: entry.name.as_bytes().to_vec(), path, attr, target: None });
         }
-        if streams {
-            print(context, args, &gathered)?;
-            gathered.clear();
+        let links: Vec<usize> = (0..shown.len()).filter(|at| shown[*at].attr.kind == FileKind::Symlink).collect();
+        for some in links.chunks(LINKS_AT_ONCE) {
+            let reads: Vec<_> = some.iter().map(|at| target(&self.remote, &shown[*at].attr, &self.args)).collect();
+            let targets = try_join_all(reads).await?;
+            some.iter().zip(targets).for_each(|(at, target)| shown[*at].target = target);
         }
+        steps.extend(shown.into_iter().map(|entry| Step::ready(Ok(Found::Entry(entry)))));
+        Ok(())
     }
-    sort(&mut gathered, args);
-    if !streams {
-        below.sort_by(|a, b| a.0.cmp(&b.0));
-    }
-    print(context, args, &gathered)
 }
 
 fn sort(shown: &mut [Shown], args: &Args) {

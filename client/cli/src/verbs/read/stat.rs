@@ -11,6 +11,7 @@ use crate::text::{escape, plural};
 use crate::units;
 use crate::users;
 use crate::verbs::read::ls::{kind_letter, kind_name};
+use crate::walk::Kind;
 
 /// Show file attributes, including size, timestamps, owner and permissions
 #[derive(clap::Args, Debug)]
@@ -25,20 +26,27 @@ pub struct Args {
 
 pub async fn run(context: &Context, mut args: Args) -> Result {
     operands::locate_to_read(context, &mut args.paths).await?;
-    operands::for_each(context, &args.paths, Effect::Reads, async |remote, path, _| {
-        show(context, &args, remote, path).await
+    let follow = args.dereference;
+    let ask = move |remote: Remote, path: DfsPath| load(remote, path, follow);
+    operands::for_each(context, &args.paths, (Effect::Reads, Kind::Request), ask, async |path, (attr, xattrs)| {
+        show(context, path, attr, &xattrs)
     })
     .await
 }
 
-async fn show(context: &Context, args: &Args, remote: &Remote, path: &DfsPath) -> Result {
-    let attr = if args.dereference { remote.stat(path).await? } else { remote.lstat(path).await? };
+/// The attributes, and the names of the extended ones.
+async fn load(remote: Remote, path: DfsPath, follow: bool) -> Result<(Attr, Vec<String>)> {
+    let attr = if follow { remote.stat(&path).await? } else { remote.lstat(&path).await? };
     let mut xattrs: Vec<String> = Vec::new();
     if !attr.xattrs.is_empty() {
         let names = remote.dfs.list_xattrs(&remote.caller, attr.inode).await;
-        let names = names.map_err(|error| Failure::from(error).at(path))?;
+        let names = names.map_err(|error| Failure::from(error).at(&path))?;
         xattrs = names.iter().map(|name| name.to_string()).collect();
     }
+    Ok((attr, xattrs))
+}
+
+fn show(context: &Context, path: &DfsPath, attr: Attr, xattrs: &[String]) -> Result {
     if context.out.json {
         let mut object = object(path, &attr);
         object["xattrs"] = json!(xattrs);

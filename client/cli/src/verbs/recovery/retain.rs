@@ -12,7 +12,8 @@ use crate::error::{Exit, Failure, Result, Tally};
 use crate::operands::{self, Effect};
 use crate::output::put_bytes;
 use crate::path::DfsPath;
-use crate::remote::{Remote, Visit};
+use crate::remote::Remote;
+use crate::walk::{Kind, Step, Tree, Visit};
 
 /// Enough for the leader to put many changes into one log entry.
 const FILES_AT_ONCE: usize = 64;
@@ -132,6 +133,20 @@ fn bucket_of_history(directory: &Visit) -> Option<DfsPath> {
     (directory.depth > 0 && directory.attr.uid == 0 && name.as_bytes() == S3_HISTORY).then_some(bucket)
 }
 
+enum Found {
+    File(Visit),
+    /// A bucket whose versions the caller cannot list.
+    Versions(DfsPath),
+    /// Ends the walk over the operand.
+    Fatal(Failure),
+}
+
+/// Whether a file below the directory may have a lock or a hold.
+async fn may_contain_protected(remote: &Remote, directory: InodeId) -> Result<bool> {
+    Ok(!remote.dfs.file_protections(&remote.caller, &[directory]).await?.is_empty()
+        || crate::junctions::lie_below(&remote.dfs, directory).await?)
+}
+
 impl Run<'_> {
     async fn all(mut self, targets: &Targets) -> Result {
         let (context, remote) = (self.context, self.remote);
@@ -177,21 +192,36 @@ impl Run<'_> {
         let remote = self.remote;
         let purpose = if self.protects() { Purpose::Change } else { Purpose::All };
         let skips_versions = !self.protects() && remote.counting().await? != Purpose::All;
-        let (mut walk, mut files) = (remote.walk(path, true, purpose).await?, Vec::new());
-        while let Some(visit) = walk.next_reporting(&self.context.out, &mut self.tally).await? {
+        let (shared, protects) = (remote.clone(), self.protects());
+        let tree = Tree::new(remote, purpose, move |visit, below| {
+            let only = |found: Found| vec![Step::ready(Ok(found))];
             if visit.attr.kind != FileKind::Directory {
-                files.extend(Some(visit).filter(|it| it.depth == 0 || it.attr.kind == FileKind::File));
+                let is_meant = visit.depth == 0 || visit.attr.kind == FileKind::File;
+                if is_meant { only(Found::File(visit)) } else { Vec::new() }
             } else if !recursive {
-                let failure = Failure::of(ErrorKind::IsADirectory, "is a directory").at(path);
-                return Err(failure.hint("add -R for the files in it"));
+                let failure = Failure::of(ErrorKind::IsADirectory, "is a directory").at(&visit.path);
+                only(Found::Fatal(failure.hint("add -R for the files in it")))
             } else if let Some(bucket) = bucket_of_history(&visit).filter(|_| skips_versions) {
-                self.warn_of_versions(&bucket);
-                walk.skip_below(&visit);
-            } else if !self.protects()
-                && self.states(std::slice::from_ref(&visit)).await?.is_empty()
-                && !crate::junctions::lie_below(&remote.dfs, visit.attr.inode).await?
-            {
-                walk.skip_below(&visit);
+                only(Found::Versions(bucket))
+            } else if protects {
+                below
+            } else {
+                let (remote, directory) = (shared.clone(), visit.attr.inode);
+                vec![Step::expanding(Kind::Request, move || async move {
+                    match may_contain_protected(&remote, directory).await {
+                        Ok(true) => below,
+                        Ok(false) => Vec::new(),
+                        Err(failure) => only(Found::Fatal(failure)),
+                    }
+                })]
+            }
+        });
+        let (mut walk, mut files) = (tree.walk(path, true).await?, Vec::new());
+        while let Some(found) = walk.next_reporting(&self.context.out, &mut self.tally).await? {
+            match found {
+                Found::File(visit) => files.push(visit),
+                Found::Versions(bucket) => self.warn_of_versions(&bucket),
+                Found::Fatal(failure) => return Err(failure),
             }
             if files.len() == FILES_AT_ONCE {
                 self.batch(std::mem::take(&mut files)).await?;
@@ -216,7 +246,8 @@ impl Run<'_> {
         };
         // The walk that changes the files reports what is missing or out of reach.
         let unless_temporary = |failure: Failure| if failure.exit == Exit::Temporary { Err(failure) } else { Ok(()) };
-        let mut walk = match self.remote.walk(path, true, Purpose::RestoreAsRoot).await {
+        let tree = Tree::new(self.remote, Purpose::RestoreAsRoot, |visit, below| Step::ready(Ok(visit)).then(below));
+        let mut walk = match tree.walk(path, true).await {
             Ok(walk) => walk,
             Err(failure) => return unless_temporary(failure),
         };

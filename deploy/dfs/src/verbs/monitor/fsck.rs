@@ -2,6 +2,7 @@ mod junctions;
 mod steps;
 
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use dfs_cli::context::Context;
 use dfs_cli::error::{Exit, Failure, Result, Tally};
@@ -11,6 +12,7 @@ use dfs_cli::path::DfsPath;
 use dfs_cli::remote::Remote;
 use dfs_cli::text::{self, plural};
 use dfs_cli::verbs::read::info::{self, Stripes, Verified};
+use dfs_cli::walk::{Kind, Step, Tree};
 use dfs_cli::{operands, units};
 use dfs_proto::msg::admin::{FsckReport, ProblemKind};
 use dfs_proto::msg::stripes::AcceptedLoss;
@@ -118,18 +120,31 @@ fn name_operand(report: &mut FsckReport, inode: InodeId, path: &DfsPath) {
 async fn print_files(context: &Context, args: &Args, remote: &Remote, names: &NodeNames) -> Result {
     let mut tally = Tally::default();
     let status = super::status::ask(&remote.dfs).await?;
-    let mut walk = remote.walk(&args.path, true, remote.counting().await?).await?;
-    while let Some(visit) = walk.next().await? {
+    let (shared, locations) = (Arc::new((remote.dfs.clone(), status)), args.locations);
+    let tree = Tree::new(remote, remote.counting().await?, move |visit, below| {
         if visit.attr.kind != FileKind::File {
-            continue;
+            return below;
         }
-        let done = async {
-            let info = remote.dfs.admin().file_info(visit.attr.inode).await?;
-            let (mut verified, mut stripes) = (None, Stripes::default());
-            if args.locations {
-                verified = Some(Verified::ask(&remote.dfs, &status, &info).await);
-                stripes = Stripes::ask(&remote.dfs, visit.attr.inode, &info).await?;
-            }
+        let (shared, inode) = (Arc::clone(&shared), visit.attr.inode);
+        let kind = if locations { Kind::Heavy } else { Kind::reading(visit.attr.size_bytes) };
+        vec![Step::asking(kind, move || async move {
+            let (dfs, status) = &*shared;
+            let found = async {
+                let info = dfs.admin().file_info(inode).await?;
+                let (mut verified, mut stripes) = (None, Stripes::default());
+                if locations {
+                    verified = Some(Verified::ask(dfs, status, &info).await);
+                    stripes = Stripes::ask(dfs, inode, &info).await?;
+                }
+                Result::Ok((info, verified, stripes))
+            };
+            let found: Result<_> = found.await;
+            Ok((visit, found))
+        })]
+    });
+    let mut walk = tree.walk(&args.path, true).await?;
+    while let Some((visit, found)) = walk.next().await? {
+        let done = found.and_then(|(info, verified, stripes)| {
             if context.out.json {
                 let mut object = json!({});
                 if let Some(verified) = &verified {
@@ -147,8 +162,7 @@ async fn print_files(context: &Context, args: &Args, remote: &Remote, names: &No
             stripes.print(context, names)?;
             let oldest = verified.and_then(|verified| verified.line(names));
             oldest.map_or(Ok(()), |line| context.out.line(line))
-        };
-        let done: Result = done.await;
+        });
         context.out.keep_going(&mut tally, done.map_err(|failure| failure.at(&visit.path)))?;
     }
     tally.end()

@@ -56,6 +56,7 @@ mod racks;
 mod rate_limits;
 mod restarts;
 mod resuming;
+mod round_trips;
 mod safeguards;
 mod samples;
 mod snapshots;
