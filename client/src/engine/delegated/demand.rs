@@ -54,6 +54,10 @@ pub(super) struct Demand {
     links: Option<Streak>,
     /// Recalls of granted directories during the removal of a tree suspend the requests for subtrees.
     subtrees: Option<Backoff>,
+    /// Changes in existing directories that are delegated to this client, as an update of a tree makes them.
+    updates: Option<Streak>,
+    /// Signs of other clients during such an update make each directory need its own streak again.
+    updates_backoff: Option<Backoff>,
     paused_until: Option<Moment>,
     debt: u32,
     pub turns: Turns,
@@ -152,11 +156,32 @@ impl Demand {
         }
     }
 
-    /// Whether the client changes the directory often enough, or is removing or linking many names anywhere.
+    /// The client has decided a change in an existing directory itself.
+    pub fn used_grant(&mut self, now: Moment) {
+        self.updates = Some(Streak::extended(self.updates, now));
+    }
+
+    /// Whether delegations have just paid off, and nothing suggests that other clients use this directory.
+    fn continues_update(&self, directory: InodeId, now: Moment) -> bool {
+        Streak::len(self.updates, now) >= STREAK
+            && self.updates_backoff.is_none_or(|backoff| now >= backoff.until)
+            && Streak::len(self.interruptions.get(&directory).copied(), now) == 0
+            && self.backoffs.get(&directory).is_none_or(|backoff| now >= backoff.until + RECALLS_KEPT)
+    }
+
+    fn end_update(&mut self, now: Moment) {
+        if Streak::len(self.updates.take(), now) >= STREAK {
+            self.updates_backoff = Some(Backoff::after_recall(self.updates_backoff, now));
+        }
+    }
+
+    /// Whether the client changes the directory often enough, is updating a tree, or is removing or linking many names
+    /// anywhere.
     pub fn is_high(&self, op: &Op, directory: InodeId, now: Moment) -> bool {
         let is_linking = matches!(op, Op::Link { .. }) && Streak::len(self.links, now) >= STREAK;
         self.has_streak(directory, now)
             || (self.is_removing(op, now) || is_linking) && !self.is_interrupted(directory, now)
+            || self.continues_update(directory, now)
             || self.turns.is_due(directory, now).is_some()
     }
 
@@ -189,6 +214,9 @@ impl Demand {
     /// Another client has accessed a directory that this client held.
     pub fn recalled(&mut self, directory: InodeId, was_granted: bool, usage: Usage, now: Moment) {
         self.changes.remove(&directory);
+        if was_granted {
+            self.end_update(now);
+        }
         if self.turns.recalled(directory, usage, now) {
             return;
         }
@@ -209,6 +237,7 @@ impl Demand {
     /// The leader has refused the directory because several other clients use it.
     pub fn crowded(&mut self, directory: InodeId, now: Moment) {
         self.turns.end(directory);
+        self.end_update(now);
         self.refused(directory, now);
     }
 
@@ -310,6 +339,26 @@ mod tests {
         assert!(demand.is_high(&unlink, DIR, at(0)) && !demand.wants_subtrees(&unlink, at(0)));
         demand.changed(&rmdir, true, at(0));
         assert!(demand.wants_subtrees(&unlink, at(0)));
+    }
+
+    #[test]
+    fn a_delegation_that_pays_off_asks_for_the_next_directories_until_other_clients_appear() {
+        let (mut demand, shared) = (Demand::default(), InodeId(9));
+        let update = |demand: &mut Demand, ms| (0..STREAK).for_each(|_| demand.used_grant(at(ms)));
+        demand.leader_decides(&chmod(), &[shared], at(0));
+        demand.others_changed(&[shared], at(0));
+        assert!(!demand.is_high(&chmod(), DIR, at(0)));
+        update(&mut demand, 0);
+        assert!(demand.is_high(&chmod(), DIR, at(0)) && !demand.is_high(&chmod(), shared, at(0)));
+        assert!(!demand.is_high(&chmod(), DIR, at(2000)));
+
+        demand.recalled(shared, true, Usage::default(), at(0));
+        assert!(!demand.is_high(&chmod(), DIR, at(0)));
+        update(&mut demand, 2000);
+        assert!(demand.is_high(&chmod(), DIR, at(2000)) && !demand.is_high(&chmod(), shared, at(2000)));
+        demand.crowded(InodeId(10), at(2000));
+        update(&mut demand, 2500);
+        assert!(!demand.is_high(&chmod(), DIR, at(2500)) && demand.is_high(&chmod(), DIR, at(3000)));
     }
 
     #[test]

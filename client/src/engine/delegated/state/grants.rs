@@ -229,6 +229,9 @@ impl State {
         }
         self.last_changed = directories.first().copied().or(self.last_changed);
         self.demand.changed(op, is_granted, now);
+        if is_granted {
+            self.demand.used_grant(now);
+        }
     }
 
     /// Call before a request is sent, and `request_ended` after it. Returns a token for `install`.

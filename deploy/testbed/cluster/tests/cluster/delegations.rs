@@ -11,6 +11,7 @@ use dfs_cluster::fault::process;
 use dfs_cluster::fixture::expect_fsck_clean;
 
 use crate::bed::{Bed, DEADLINE};
+use crate::manual::shell;
 use crate::promises::promised;
 
 const FILES: usize = 1500;
@@ -113,6 +114,33 @@ fn removing_a_tree_of_another_mount_is_committed_in_batches() {
     }
     bed.cluster.run(["trash", "restore", "/trash"]).unwrap();
     assert_eq!(fs::read(bed.cluster.mount(1).join("trash/19/19/3")).unwrap(), b"3");
+    expect_fsck_clean(&bed.cluster).unwrap();
+}
+
+/// No directory has enough files to pay for a streak of its own. Without delegations, each takes about 30 commits.
+#[test]
+fn updating_a_tree_of_another_mount_is_committed_in_batches() {
+    let (directories, files) = (40, 5);
+    let bed = Bed::start_with_default_mounts(1, 3, 2, &[]);
+    let fill = |top: &Path| {
+        for number in 0..directories {
+            fs::create_dir_all(top.join(number.to_string())).unwrap();
+            write_files(&top.join(number.to_string()), files);
+        }
+    };
+    fill(&bed.dir.path().join("new"));
+    shell(&bed, bed.dir.path(), "echo new >new/39/4; tar cf new.tar -C new .");
+    for (what, command) in [("tar", "tar xf new.tar -C "), ("rsync", "rsync -aI new/ ")] {
+        let (here, there) = existing(&bed, what, fill);
+        // This recalls the subdirectories.
+        (0..directories).for_each(|number| assert!(here.join(format!("{number}/0")).exists()));
+        let began = Instant::now();
+        let needed = commits(&bed, || drop(shell(&bed, bed.dir.path(), &format!("{command}{}", here.display()))));
+        println!("{what}: {needed} commits for {directories} directories in {:?}", began.elapsed());
+        let by_timer = began.elapsed().as_millis() as u64 / 50;
+        assert!(needed <= 8 * directories + by_timer, "{what}: {needed} commits for {directories} directories");
+        assert_eq!(fs::read(there.join("39/4")).unwrap(), b"new\n");
+    }
     expect_fsck_clean(&bed.cluster).unwrap();
 }
 
