@@ -1,8 +1,10 @@
 //! Runs a command's action on each path that its operands stand for.
 
 use std::collections::BTreeSet;
+use std::iter::successors;
 use std::pin::pin;
 
+use dfs_proto::{ErrorKind, FileKind};
 use futures::StreamExt;
 
 use super::{expand_each, require_changeable};
@@ -74,22 +76,26 @@ pub async fn for_each_in<T: Send + 'static>(
 ) -> Result {
     let mut tally = Tally::default();
     let paths = expand_all(context, remote, paths, effect, &mut tally).await?;
-    for_each_of(context, &paths, effect, &mut tally, start, show).await?;
+    for_each_of(context, remote, &paths, effect, &mut tally, start, show).await?;
     tally.end()
 }
 
 /// As `for_each_in`, for expanded paths. A change of a path waits for the changes of the earlier paths that overlap it.
 pub async fn for_each_of<T: Send + 'static>(
     context: &Context,
+    remote: &Remote,
     mut paths: &[DfsPath],
     effect: Effect,
     tally: &mut Tally,
     start: impl Fn(DfsPath) -> Step<T>,
     mut show: impl AsyncFnMut(T) -> Result,
 ) -> Result {
+    let is_serial =
+        matches!(effect, Effect::Changes { .. }) && paths.len() > 1 && may_hide_overlap(remote, paths).await?;
     while !paths.is_empty() {
         let (now, later) = paths.split_at(match effect {
             Effect::Reads => paths.len(),
+            Effect::Changes { .. } if is_serial => 1,
             Effect::Changes { .. } => count_disjoint(paths),
         });
         let mut walk = Walk::new(now.iter().cloned().map(&start));
@@ -100,6 +106,29 @@ pub async fn for_each_of<T: Send + 'static>(
         paths = later;
     }
     Ok(())
+}
+
+/// Whether the paths can overlap although their names do not: one has a symlink in it, or cannot be examined yet.
+async fn may_hide_overlap(remote: &Remote, paths: &[DfsPath]) -> Result<bool> {
+    let mut seen = BTreeSet::new();
+    let with_parents = |path: &DfsPath| successors(Some(path.clone()), |path| path.split().map(|(parent, _)| parent));
+    let examine = |path: DfsPath| {
+        let remote = remote.clone();
+        Step::asking(Kind::Request, move || async move {
+            Ok(match remote.lstat(&path).await {
+                Ok(attr) => attr.kind == FileKind::Symlink,
+                Err(failure) => failure.wire_kind() != Some(ErrorKind::NotFound),
+            })
+        })
+    };
+    let mut walk =
+        Walk::new(paths.iter().flat_map(with_parents).filter(|path| seen.insert(path.to_bytes())).map(examine));
+    while let Some(may_hide) = walk.next().await? {
+        if may_hide {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The number of paths before the first one that equals, contains or lies in an earlier one.

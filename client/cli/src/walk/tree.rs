@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use dfs_client::api::moved::is_removed;
 use dfs_proto::msg::groups::GroupId;
-use dfs_proto::{Attr, ErrorKind, FileKind, InodeId};
+use dfs_proto::{Attr, FileKind, InodeId};
 use parking_lot::Mutex;
 
 use super::{Kind, Step, Steps, Walk};
@@ -52,28 +52,11 @@ impl<T: Send + 'static> Tree<T> {
     pub fn start(self: &Arc<Self>, path: DfsPath, follow: bool) -> Step<T> {
         let tree = Arc::clone(self);
         Step::expanding(Kind::Request, move || async move {
-            let changes = tree.purpose == Purpose::Change;
-            let found = if follow && !changes { tree.remote.stat(&path).await } else { tree.remote.lstat(&path).await };
-            // A symlink can lead into an earlier operand, whose change can also grant the permission to get there.
-            let may_depend = match &found {
-                Ok(attr) => follow && attr.kind == FileKind::Symlink,
-                Err(failure) => failure.wire_kind() == Some(ErrorKind::AccessDenied),
-            };
-            if !(changes && may_depend) {
-                return tree.visit_top(path, found);
+            match if follow { tree.remote.stat(&path).await } else { tree.remote.lstat(&path).await } {
+                Ok(attr) => tree.visit(Visit { path, attr, depth: 0 }),
+                Err(failure) => vec![Step::ready(Err(failure))],
             }
-            vec![Step::expanding(Kind::InTurn, move || async move {
-                let found = if follow { tree.remote.stat(&path).await } else { tree.remote.lstat(&path).await };
-                tree.visit_top(path, found)
-            })]
         })
-    }
-
-    fn visit_top(self: &Arc<Self>, path: DfsPath, found: Result<Attr>) -> Steps<T> {
-        match found {
-            Ok(attr) => self.visit(Visit { path, attr, depth: 0 }),
-            Err(failure) => vec![Step::ready(Err(failure))],
-        }
     }
 
     fn visit(self: &Arc<Self>, visit: Visit) -> Steps<T> {

@@ -47,7 +47,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
                 })
             };
             let effect = Effect::Changes { follow: true, is_tree: false };
-            operands::for_each_of(context, &paths, effect, &mut tally, start, async |()| Ok(())).await?;
+            operands::for_each_of(context, remote, &paths, effect, &mut tally, start, async |()| Ok(())).await?;
             tally.end()
         })
         .await

@@ -120,7 +120,7 @@ pub async fn run(context: &Context, mut args: Args) -> Result {
                     lister.operand(path).await.unwrap_or_else(|failure| vec![Step::ready(Err(failure))])
                 })
             };
-            operands::for_each_of(context, &paths, Effect::Reads, &mut tally, start, show).await?;
+            operands::for_each_of(context, remote, &paths, Effect::Reads, &mut tally, start, show).await?;
             print_operands(context, &args, &mut files)?;
             tally.end()
         })

@@ -96,6 +96,12 @@ equal "$(modes /u/b/c)" 0700
 dfs chmod 700 /u/b
 fails '/u/b: ' user chmod -R 0 /u/b
 equal "$(modes /u/b/c)" 0700
+ln -s a $M/u/alias; ln -s new $M/u/dangling; sync $M
+user chmod 600 /u/link /u/a
+dfs chmod -R 700 /u/a
+fails 'ermission denied' user chmod 0 /u/a /u/alias/c
+equal "$(modes /u/a/c)" 0700
+dfs touch /u/new /u/dangling
 
 # Each of the two names moves the bits on by one place.
 mkdir -p $M/h/{a,b}; for n in {1..50}; do touch $M/h/a/$n; ln $M/h/{a,b}/$n; done; chmod 700 $M/h/a/*; sync $M
