@@ -52,7 +52,6 @@ fn commands_on_many_files_take_few_round_trips() {
         match count_rounds(&bed, line, limit) {
             Some((rounds, output)) => {
                 println!("{line}: {rounds} rounds");
-                assert!(rounds > 3, "{line} has bypassed the relay");
                 assert_eq!(output.lines().count(), lines, "{line}");
             }
             None => slow.push(line),

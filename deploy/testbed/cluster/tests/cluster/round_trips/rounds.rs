@@ -15,7 +15,7 @@ const POLL: Duration = Duration::from_millis(2);
 /// Both sides must be idle at this many polls in a row, because their threads cannot be examined at one instant.
 const IDLE_POLLS: usize = 3;
 
-/// A round ends after this time even if a process stays busy, so that no request times out.
+/// The relay releases datagrams after this time even if a process stays busy, so that no request times out. That is no round.
 const HOLD_MAX: Duration = Duration::from_millis(500);
 
 /// Runs `dfs` with the words of `line` on a cluster with one namenode. Returns the rounds and the output, or `None` if
@@ -31,16 +31,20 @@ pub fn count_rounds(bed: &Bed, line: &str, limit: usize) -> Option<(usize, Strin
     let mut command = bed.cluster.dfs([]);
     command.args(line.split(' ')).env("DFS_CLUSTER", &config).stdout(File::create(&output).unwrap());
     let mut child = command.spawn().unwrap();
-    let processes = [child.id(), bed.cluster.pid("nn1").unwrap().as_raw_nonzero().get().cast_unsigned()];
+    let pid = |node: &String| bed.cluster.pid(node).unwrap().as_raw_nonzero().get().cast_unsigned();
+    let processes = Vec::from_iter(bed.cluster.nodes().iter().map(pid).chain([child.id()]));
 
     // A socket to the namenode for each socket of the command.
     let mut backs = BTreeMap::<SocketAddr, UdpSocket>::new();
     let (mut held, mut bytes) = (Vec::new(), vec![0; 65_536]);
     let (mut rounds, mut idle_polls, began) = (0, 0, Instant::now());
-    let mut released = began;
+    let (mut releases, mut held_since) = (0, began);
     while rounds <= limit && child.try_wait().unwrap().is_none() && began.elapsed() < DEADLINE {
         std::thread::sleep(POLL);
-        idle_polls = if processes.into_iter().any(is_busy) { 0 } else { idle_polls + 1 };
+        idle_polls = if processes.iter().copied().any(is_busy) { 0 } else { idle_polls + 1 };
+        if held.is_empty() {
+            held_since = Instant::now();
+        }
         while let Ok((len, client)) = front.recv_from(&mut bytes) {
             held.push((client, bytes[..len].to_vec()));
             idle_polls = 0;
@@ -52,16 +56,18 @@ pub fn count_rounds(bed: &Bed, line: &str, limit: usize) -> Option<(usize, Strin
                 idle_polls = 0;
             }
         }
-        if !held.is_empty() && (idle_polls >= IDLE_POLLS || released.elapsed() > HOLD_MAX) {
+        if !held.is_empty() && (idle_polls >= IDLE_POLLS || held_since.elapsed() > HOLD_MAX) {
             for (client, datagram) in held.drain(..) {
                 let _ = backs.entry(client).or_insert_with(socket).send_to(&datagram, namenode);
             }
-            (rounds, idle_polls, released) = (rounds + 1, 0, Instant::now());
+            rounds += usize::from(idle_polls >= IDLE_POLLS);
+            (releases, idle_polls, held_since) = (releases + 1, 0, Instant::now());
         }
     }
     child.kill().unwrap();
     let status = child.wait().unwrap();
     assert!(rounds > limit || status.success(), "{line}: {status}");
+    assert!(releases > 3, "{line} has bypassed the relay");
     (rounds <= limit).then(|| (rounds, fs::read_to_string(&output).unwrap()))
 }
 
