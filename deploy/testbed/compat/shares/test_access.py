@@ -117,6 +117,21 @@ def test_scheduled_snapshots_are_previous_versions(share: Share) -> None:
     assert client.get(f"{version}/docs/plan") == b"old"
 
 
+@pytest.mark.parametrize("protocol", ["smb"])
+def test_an_incomplete_snapshot_opens_as_a_previous_version(share: Share) -> None:
+    share.start()
+    client = Smb(share)
+    client.put("plan", b"new")
+    # Real folders stand in for the snapshots, because a race with a dead mount's lease decides how a schedule names one.
+    names = ["auto-2020-01-01T00.00.00Z", "auto-2020-01-02T00.00.00Z-incomplete"]
+    for name in [*names, "copy-of-auto-2020-01-03T00.00.00Z"]:
+        (share.directory / ".snapshots" / name).mkdir(parents=True)
+        (share.directory / ".snapshots" / name / "plan").write_text(name)
+    listed = subprocess.run([*client.line, "-c", "allinfo plan"], capture_output=True, text=True, check=False)
+    versions = sorted(set(re.findall(r"@GMT-[0-9.-]+", listed.stdout)))
+    assert [client.get(f"{version}/plan").decode() for version in versions] == names
+
+
 @pytest.mark.parametrize("protocol", ["nfs"])
 def test_the_server_can_look_up_more_groups_than_a_request_has(share: Share) -> None:
     share.configure("--allow", ADDRESS, "--server-groups")

@@ -85,7 +85,7 @@ const SUITES: [(&str, Suite, &str, &str); 28] = [
     ("hbase", Failover(applications::hbase), APPLICATIONS, "4 passed"),
     ("iceberg", Failover(applications::iceberg), APPLICATIONS, "2 passed"),
     ("servers", Failover(applications::servers), APPLICATIONS, "8 passed, 0 skipped"),
-    ("shares", Failover(shares::run), SHARES, "34 passed, 0 skipped"),
+    ("shares", Failover(shares::run), SHARES, "35 passed, 0 skipped"),
     ("s3", Alone(s3::short), S3, "260 passed, 0 skipped"),
     ("s3-long", Alone(s3::long), S3, "27 passed, 0 skipped"),
     ("s3-defaults", Alone(s3::defaults), S3, "7 passed, 0 skipped"),
