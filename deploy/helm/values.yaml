@@ -111,7 +111,7 @@ csi:
     repository: registry.k8s.io/sig-storage
     provisioner: csi-provisioner:v6.4.1
     resizer: csi-resizer:v2.3.1
-    snapshotter: csi-snapshotter:v8.6.0
+    snapshotter: csi-snapshotter:v8.7.1
     registrar: csi-node-driver-registrar:v2.15.0
 
 # Named after the release. Kubernetes refuses later changes to its parameters and reclaim policy.

@@ -27,11 +27,12 @@ pub const SIDECARS: [Program; 3] = [
 ];
 
 pub const SNAPSHOT_CONTROLLER: Program =
-    Program { name: "snapshot-controller", version: "v8.6.0", module: "external-snapshotter/v8" };
+    Program { name: "snapshot-controller", version: "v8.7.1", module: "external-snapshotter/v8" };
 
 /// The module that has the snapshot CRDs. It is the snapshotter's directory `client`, which that module's archive omits.
+/// A patch release of the snapshotter need not have a release of this module.
 pub fn snapshot_client() -> Result<PathBuf> {
-    download("external-snapshotter/client/v8", SNAPSHOT_CONTROLLER.version)
+    download("external-snapshotter/client/v8", "v8.7.0")
 }
 
 impl Program {
