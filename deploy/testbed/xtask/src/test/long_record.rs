@@ -18,10 +18,14 @@ const FILE: &str = "deploy/testbed/results/long.tsv";
 const COLUMNS: [&str; 6] = ["part", "commit", "date", "program", "minutes", "result"];
 
 /// The files from which the program is built, as git's pathspecs.
-const PRODUCT: [&str; 10] = [
+const PRODUCT: [&str; 14] = [
     "client",
     "datanode",
     "deploy/dfs",
+    "deploy/monitoring/rules.yml",
+    "deploy/shares",
+    "deploy/sysctl",
+    "deploy/systemd",
     "fuse",
     "namenode",
     "proto",
