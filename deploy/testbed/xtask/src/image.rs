@@ -42,7 +42,7 @@ pub fn of_dfs(program: &Path, file: &Path) -> Result<()> {
     let image = Image::begin(file)?;
     must(Command::new("strip").arg("-o").arg(image.place("usr/local/bin/dfs")?).arg(program))?;
     image.copy(&workspace().join("LICENSE"), "usr/share/doc/dfs/copyright")?;
-    for library in output(Command::new("ldd").arg(program))?.split_whitespace().filter(|word| word.starts_with('/')) {
+    for library in libraries(program)?.split_whitespace().filter(|word| word.starts_with('/')) {
         image.copy(Path::new(library), library)?;
     }
     for licence in library_packages(program)?.iter().map(|package| format!("/usr/share/doc/{package}/copyright")) {
@@ -74,8 +74,14 @@ pub fn packages(program: &Path) -> Result<Vec<(&'static str, String)>> {
     Ok(packages)
 }
 
+/// Lists the program's libraries as the image's loader will find them. It has no cache, through which this machine's
+/// loader may prefer a compiler's libgcc in another directory.
+fn libraries(program: &Path) -> Result<String> {
+    output(Command::new("ld.so").args(["--inhibit-cache", "--list"]).arg(program).env_remove("LD_LIBRARY_PATH"))
+}
+
 fn library_packages(program: &Path) -> Result<Vec<&'static str>> {
-    let libraries = output(Command::new("ldd").arg(program))?;
+    let libraries = libraries(program)?;
     Ok(LIBRARY_PACKAGES.iter().filter(|(file, _)| libraries.contains(file)).map(|(_, package)| *package).collect())
 }
 
