@@ -236,6 +236,21 @@ def calls_that_trust_the_size_see_growth(bed, variant):
         expect(name, found, old + new)
 
 
+@case("direct-read-growth")
+def a_mapping_has_all_that_a_direct_read_has_returned(bed):
+    writer, reader = bed.agent(0), bed.agent(1)
+    writer.write_file("f", b"a" * PAGE, True)
+    reader.read_all(reader.open_file("f", "r"))
+    writing = writer.open_file("f", "+")
+    # This write meets an open descriptor, so the reader's next one bypasses the page cache.
+    writer.pwrite(writing, b"b", 0)
+    reading = reader.open_file("f", "r")
+    for end in range(PAGE, 6 * PAGE, PAGE):
+        writer.pwrite(writing, b"c" * PAGE, end)
+        expect("a read at the end", reader.pread(reading, 2 * PAGE, end), b"c" * PAGE)
+        expect("the mapping", reader.load(reading, end, PAGE), b"c" * PAGE)
+
+
 @case("stored-growth", "close", "fsync", "ftruncate", "fallocate")
 def an_open_file_has_the_size_that_another_mount_has_stored(bed, variant):
     """The reader makes no call that would ask for the size. Repeated syncs go to a journal instead of the leader."""

@@ -228,12 +228,20 @@ impl Fs {
             true => open.file.read(offset, len as usize).await?,
             false => open.file.read_front(offset, len as usize).await?,
         };
+        let end = offset + bytes.len() as u64;
         if let Some((_, locked)) = cached_by.as_ref().filter(|_| bytes.len() < len as usize) {
             drop(pinned);
-            let read = ShortRead { asked: range, end: offset + bytes.len() as u64, size_before };
+            let read = ShortRead { asked: range, end, size_before };
             Box::pin(self.settle_short_read(inode, read, locked)).await?;
-        } else if bytes.is_empty() {
+            return Ok(bytes);
+        }
+        if bytes.is_empty() {
             Box::pin(self.require_unmoved(inode)).await?;
+        }
+        // The kernel does not ask for the size before a direct read, and a mapping would end before these bytes.
+        if cached_by.is_none() && self.lagging_size(inode).is_some_and(|least| least < end) {
+            drop(pinned);
+            Box::pin(self.raise_size(inode)).await;
         }
         Ok(bytes)
     }

@@ -160,7 +160,7 @@ impl Fs {
     }
 
     /// The lowest size that the kernel may have, if the file is larger.
-    fn lagging_size(&self, inode: InodeId) -> Option<u64> {
+    pub(super) fn lagging_size(&self, inode: InodeId) -> Option<u64> {
         let least = self.known.bounds(inode, |bounds| bounds.least())?;
         (least < visible_size(&self.dfs, &self.open_inodes, inode)?).then_some(least)
     }
