@@ -82,17 +82,19 @@ fn chunks_move_between_classes_although_nodes_are_killed_during_the_moves() {
         |state: &str| chunks(cluster, "/hot/*").iter().all(|chunk| chunk["placement"]["class_state"] == state);
     wait_until("two replicas of each chunk are on the class", || all_are("full"));
 
-    assert!(chunks(cluster, "/hot/*").iter().any(|chunk| is_on(chunk, "dn4")));
+    // The leader may have kept all the third replicas on one datanode. The other one then gets the class.
+    let dn3_has_all = chunks(cluster, "/hot/*").iter().all(|chunk| is_on(chunk, "dn3"));
+    let (target, source) = if dn3_has_all { ("dn4", "dn3") } else { ("dn3", "dn4") };
     let from = cluster.log_len("nn1");
-    add_ssd("dn3");
-    wait_until("a move to dn3 is ordered", || cluster.log_since("nn1", from).contains("moving to its storage class"));
-    kill_and_restart(cluster, &["dn3", "nn1"]);
+    add_ssd(target);
+    wait_until("a move is ordered", || cluster.log_since("nn1", from).contains("moving to its storage class"));
+    kill_and_restart(cluster, &[target, "nn1"]);
     wait_until("all replicas are on the class", || all_are("placed"));
 
-    wait_until("dn4 has deleted its replicas", || replicas_of(cluster, "dn4").unwrap().is_empty());
+    wait_until("the source has deleted its replicas", || replicas_of(cluster, source).unwrap().is_empty());
     let audit = audit_replicas(cluster, &cluster.datanodes()).unwrap();
-    assert!(audit.len() == FILES && audit.values().all(|nodes| *nodes == ["dn1", "dn2", "dn3"]), "{audit:?}");
-    for replica in ["dn1", "dn2", "dn3"].into_iter().flat_map(|node| replicas_of(cluster, node).unwrap()) {
+    assert!(audit.len() == FILES && audit.values().all(|nodes| *nodes == ["dn1", "dn2", target]), "{audit:?}");
+    for replica in ["dn1", "dn2", target].into_iter().flat_map(|node| replicas_of(cluster, node).unwrap()) {
         assert!(replica.path.starts_with(cluster.dir().join(&replica.node).join("ssd")), "{replica:?}");
     }
     for number in 0..FILES {
