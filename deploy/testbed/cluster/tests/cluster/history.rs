@@ -68,7 +68,8 @@ fn warns_while_frozen<const N: usize>(bed: &Bed, command: [&str; N]) -> bool {
     paused.undo().unwrap();
     let output = output.unwrap();
     assert!(output.status.success(), "{output:?}");
-    String::from_utf8_lossy(&output.stderr).contains("did not flush in time")
+    let warnings = ["did not flush in time", "may lack the last changes of 1 killed or disconnected mount"];
+    warnings.iter().any(|warning| String::from_utf8_lossy(&output.stderr).contains(warning))
 }
 
 #[test]
