@@ -81,7 +81,15 @@ fn changes_in_an_existing_directory_are_committed_in_batches() {
             FILES,
         ),
         ("unlink", |dir, name| fs::remove_file(dir.join(name)).unwrap(), 0),
-        ("mkdir", |dir, name| fs::create_dir(dir.join(format!("new{name}"))).unwrap(), 2 * FILES),
+        // An exclusive creation waits until it is durable. It uses the session's journal, which only closes and syncs start.
+        (
+            "mkdir",
+            |dir, name| {
+                fs::create_dir(dir.join(format!("new{name}"))).unwrap();
+                fs::write(dir.join(format!("new{name}/file")), name).unwrap();
+            },
+            2 * FILES,
+        ),
     ];
     for (what, change, entries) in changes {
         let (here, there) = existing(&bed, what, |dir| write_files(dir, FILES));
