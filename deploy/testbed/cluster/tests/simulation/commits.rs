@@ -29,15 +29,17 @@ pub async fn of_one_mount() -> Result<()> {
     let bed = Bed::start(TWO_MOUNTS).await?;
     let (mount, other) = (&bed.clients[0].dfs, &bed.clients[2].dfs);
     let dir = mkdir(other, InodeId::ROOT, "existing").await?;
-    let expect_batched = async |what: &str, operations: usize, work: &dyn Fn(usize) -> Change| {
+    let expect_batched = async |what: &str, changes: usize, work: &dyn Fn(usize) -> Change| {
         sleep(IDLE).await;
         mount.getattr(&ROOT, dir).await?;
         let before = log_index(&bed).await?;
-        for number in 0..operations {
+        for number in 0..changes {
             work(number).apply(mount, dir).await.with_context(|| format!("{what} {number}"))?;
         }
         mount.store_all().await?;
-        require_batched(what, log_index(&bed).await? - before, operations)
+        // A save is a creation and a rename.
+        let per_change = if matches!(work(0), Change::Save(_)) { 2 } else { 1 };
+        require_batched(what, log_index(&bed).await? - before, per_change * changes)
     };
     expect_batched("create", OPERATIONS, &|n| Change::Create(format!("f{n}"))).await?;
     expect_batched("chmod", OPERATIONS, &|n| Change::Chmod(format!("f{n}"))).await?;

@@ -106,11 +106,11 @@ async fn create(bed: &Bed, path: &str, is_versioned: bool) -> Result<Bucket> {
     Ok(bucket)
 }
 
-/// Writes a file as another protocol does. Returns `false` if a directory has its name.
+/// Writes a file as another protocol does. Returns `false` if a directory or a current S3 version has its name.
 async fn write(bed: &Bed, path: &str, size: u64) -> Result<bool> {
     bed.observer.mkdir_all(&ROOT, path.rsplit_once('/').context("no directory")?.0, 0o755).await?;
     match bed.observer.write_file(&ROOT, path, content(size)).await {
-        Err(error) if error.kind == ErrorKind::IsADirectory => Ok(false),
+        Err(error) if matches!(error.kind, ErrorKind::IsADirectory | ErrorKind::NotPermitted) => Ok(false),
         written => Ok(written.map(|_| true)?),
     }
 }
